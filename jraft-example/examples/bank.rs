@@ -14,7 +14,7 @@ impl StoredApp for Bank {
     type Command = (String, i32); // the account and the amount
     type Reply = i64; // the new balance
 
-    fn migrate(db: &Transaction, version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &Transaction, version: u32) -> Result<(), ApplyError> {
         if version == 1 {
             db.execute_batch(
                 "CREATE TABLE accounts(name TEXT PRIMARY KEY, balance INT CHECK(balance >= 0))",
@@ -24,6 +24,7 @@ impl StoredApp for Bank {
     }
 
     fn apply(
+        &self,
         db: &Transaction,
         _: &ApplyContext,
         (name, amount): Self::Command,
@@ -39,7 +40,7 @@ impl StoredApp for Bank {
 async fn main() -> Result<(), Box<dyn Error>> {
     let [_, me, peers, data] = args().collect::<Vec<_>>().try_into().map_err(|_| "ME PEERS DIR")?;
     let builder = RaftGroupService::builder("bank", me).initial_conf(peers).data_dir(data);
-    let service = builder.start_stored::<Bank>().await?;
+    let service = builder.start_stored(Bank).await?;
     for line in stdin().lines() {
         match execute(service.handle(), line?.trim()).await {
             Ok(balance) => println!("{balance}"),
@@ -64,7 +65,7 @@ mod tests {
 
     #[test]
     fn overdraft_fails_and_changes_nothing() {
-        let mut bank = jraft_db::test_app::<Bank>();
+        let mut bank = jraft_db::test_app(Bank);
         assert_eq!(bank.apply(("ann".into(), 5)).unwrap(), 5);
 
         let error = bank.apply(("bob".into(), -1)).unwrap_err();

@@ -29,7 +29,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
     let start = || {
         let builder = RaftGroupService::builder("notes", me.as_str()).initial_conf(me.as_str());
-        builder.data_dir(dir.path()).start_stored::<Notes>()
+        builder.data_dir(dir.path()).start_stored(Notes)
     };
     let service = start().await?;
     service.handle().propose((7, "buy milk".to_owned())).await?;
@@ -51,7 +51,7 @@ impl StoredApp for Notes {
     type Command = (u32, String);
     type Reply = ();
 
-    fn apply(db: &Transaction, _: &ApplyContext, note: (u32, String)) -> Result<(), ApplyError> {
+    fn apply(&self, db: &Transaction, _: &ApplyContext, note: (u32, String)) -> Result<(), ApplyError> {
         let (number, text) = note;
         db.put(number, text.as_bytes());
         Ok(())

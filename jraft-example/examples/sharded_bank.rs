@@ -39,6 +39,7 @@ const SCHEMA: &str = "
     CREATE INDEX accounts_by_slot ON accounts(slot);
     CREATE INDEX outbox_by_receiver ON outbox(to_slot)";
 
+#[derive(Default)]
 pub(crate) struct Bank;
 
 /// An ID that grows within the sending shard, the sender's slot, an account and an amount.
@@ -61,12 +62,13 @@ impl StoredApp for Bank {
     type Command = Command;
     type Reply = usize; // the number of rows that `Prune` has deleted
 
-    fn migrate(db: &Transaction, _version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &Transaction, _version: u32) -> Result<(), ApplyError> {
         Ok(db.execute_batch(SCHEMA)?)
     }
 
     // An error, such as the `CHECK` of an overdrawn account, undoes the command and fails its call.
     fn apply(
+        &self,
         db: &Transaction,
         context: &ApplyContext,
         command: Command,

@@ -30,6 +30,12 @@ pub trait Table: Store {
 #[derive(Debug)]
 pub struct Ledger<S>(PhantomData<S>);
 
+impl<S> Default for Ledger<S> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
 impl<S: Table> Ledger<S> {
     /// Returns the number of additions, and the value of the counter.
     ///
@@ -45,11 +51,11 @@ impl<S: Table> StoredApp for Ledger<S> {
     type Command = Add;
     type Reply = Option<i64>;
 
-    fn migrate(db: &S::Transaction, _version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &S::Transaction, _version: u32) -> Result<(), ApplyError> {
         S::create(db)
     }
 
-    fn apply(db: &S::Transaction, _: &ApplyContext, add: Add) -> Result<Option<i64>, ApplyError> {
+    fn apply(&self, db: &S::Transaction, _: &ApplyContext, add: Add) -> Result<Option<i64>, ApplyError> {
         let (count, value) = decode(S::last_in(db)?)?;
         let Some(sum) = value.checked_add(add.delta) else { return Ok(None) };
         S::put(db, count + 1, &sum.to_be_bytes())?;

@@ -249,7 +249,7 @@ async fn start_on_disk<S: Table>(
     builder: RaftGroupBuilder,
     access: &AccessArgs,
 ) -> Started<jraft_core::StoredHandle<Ledger<S>>> {
-    let service = builder.start_stored::<Ledger<S>>().await?;
+    let service = builder.start_stored(Ledger::<S>::default()).await?;
     serve_clients(service, access, |db: &S::View| {
         let (_count, value) = Ledger::<S>::count_and_value(db)?;
         Ok(value)

@@ -17,16 +17,16 @@ impl StoredApp for Timer {
     type Command = ();
     type Reply = bool;
 
-    fn apply(db: &Transaction, _: &ApplyContext, (): ()) -> Result<bool, ApplyError> {
+    fn apply(&self, db: &Transaction, _: &ApplyContext, (): ()) -> Result<bool, ApplyError> {
         Ok(db.get(FIRED)?.is_some())
     }
 
-    fn on_time(db: &Transaction, _: &ApplyContext) -> Result<(), ApplyError> {
+    fn on_time(&self, db: &Transaction, _: &ApplyContext) -> Result<(), ApplyError> {
         db.put(FIRED, "");
         Ok(())
     }
 
-    fn wake_at(db: &Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
+    fn wake_at(&self, db: &Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
         Ok(db.get(FIRED)?.is_none().then_some(GroupTime(1)))
     }
 }
@@ -42,14 +42,14 @@ fn paused_timer_fires_after_restart() {
         builder.runtime(&runtime).data_dir(dir.path())
     };
 
-    let service = world.block_on(builder().pause_timers().start_stored::<Timer>()).unwrap();
+    let service = world.block_on(builder().pause_timers().start_stored(Timer)).unwrap();
     assert!(!world.block_on(service.handle().propose(())).unwrap());
     let last_log = service.node().status().last_log;
     world.wait(Duration::from_secs(3));
     assert_eq!(service.node().status().last_log, last_log, "the leader must not append a tick");
     world.block_on(service.shutdown()).unwrap();
 
-    let service = world.block_on(builder().start_stored::<Timer>()).unwrap();
+    let service = world.block_on(builder().start_stored(Timer)).unwrap();
     let fired = service.handle().wait_for(|db: &View| db.get(FIRED).unwrap());
     world.timeout(Duration::from_secs(60), fired).unwrap().unwrap();
     world.block_on(service.shutdown()).unwrap();

@@ -106,6 +106,7 @@ impl Drop for EndlessQuery {
     }
 }
 
+#[derive(Default)]
 struct Database<const VERSION: u32>;
 
 impl<const VERSION: u32> StoredApp for Database<VERSION> {
@@ -114,7 +115,7 @@ impl<const VERSION: u32> StoredApp for Database<VERSION> {
     type Reply = ();
     const VERSION: u32 = VERSION;
 
-    fn migrate(db: &Transaction, version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &Transaction, version: u32) -> Result<(), ApplyError> {
         if version == 3 {
             return Err("it always fails".into());
         }
@@ -124,7 +125,7 @@ impl<const VERSION: u32> StoredApp for Database<VERSION> {
         Ok(())
     }
 
-    fn apply(db: &Transaction, _: &ApplyContext, key: String) -> Result<(), ApplyError> {
+    fn apply(&self, db: &Transaction, _: &ApplyContext, key: String) -> Result<(), ApplyError> {
         if key.is_empty() {
             FAILED_COMMANDS.fetch_add(1, Relaxed);
             return Err("the key is empty".into());
@@ -317,7 +318,7 @@ fn machine_refuses_data_directory_of_single_group() {
     let builder = jraft_core::RaftGroupService::builder("keys", address(0).as_str())
         .runtime(&site.runtime())
         .data_dir(site.dir.path().join("0"));
-    let group = site.world.block_on(builder.start_stored::<Database<1>>()).unwrap();
+    let group = site.world.block_on(builder.start_stored(Database::<1>)).unwrap();
     site.world.block_on(group.shutdown()).unwrap();
     let error = site.world.block_on(site.starting::<Database<1>>(0)).unwrap_err();
     assert!(error.to_string().contains("data directory of a single group"), "{error}");
@@ -331,7 +332,7 @@ fn single_group_refuses_data_directory_of_machine() {
     let builder = jraft_core::RaftGroupService::builder("keys", address(0).as_str())
         .runtime(&site.runtime())
         .data_dir(&dir);
-    let error = site.world.block_on(builder.start_stored::<Database<1>>()).unwrap_err();
+    let error = site.world.block_on(builder.start_stored(Database::<1>)).unwrap_err();
     assert!(error.to_string().contains("data directory of a cluster's machine"), "{error}");
     assert!(!dir.join("FORMAT").exists() && !dir.join("database").exists());
 }

@@ -251,7 +251,7 @@ impl StoredApp for Keys {
     type Command = String;
     type Reply = ();
 
-    fn apply(db: &Transaction, _: &ApplyContext, key: String) -> Result<(), ApplyError> {
+    fn apply(&self, db: &Transaction, _: &ApplyContext, key: String) -> Result<(), ApplyError> {
         db.put(key, "");
         Ok(())
     }
@@ -263,7 +263,7 @@ fn snapshot_of_database_saves_checkpoint_and_points_to_backup() {
     let [me] = world.addresses();
     let builder = RaftGroupService::builder("unit", &*me).initial_conf(&*me).data_dir(dir.path());
     let builder = builder.runtime(&world.runtime().build().unwrap());
-    let member = block_on(builder.start_stored::<Keys>()).unwrap();
+    let member = block_on(builder.start_stored(Keys)).unwrap();
     block_on(member.handle().propose("key".to_owned())).unwrap();
 
     let (exit, out, _) = Admin { peers: me }.run(&["snapshot"]);

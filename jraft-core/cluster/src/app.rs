@@ -96,11 +96,11 @@ pub trait Sharded: Sized + 'static {
 
 /// Starts the replicas of `S`. See [`Sharded::State`].
 ///
-/// Implement this only if neither [`InMemory`] nor [`InDatabase`] fits, for example for an `App`
-/// without a [`Default`].
+/// Implement this only if neither [`InMemory`] nor [`InDatabase`] fits, for example for an
+/// application without a [`Default`].
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot hold the state of `{S}`",
-    note = "for a `StoredApp`, write `type State = InDatabase;`",
+    note = "for a `StoredApp`, write `type State = InDatabase;` and implement `Default`",
     note = "for an `App`, write `type State = InMemory;` and implement `Default`"
 )]
 pub trait ShardState<S>: 'static {
@@ -131,18 +131,19 @@ impl<A: App + Default> ShardState<A> for InMemory {
     }
 }
 
-/// The [`Sharded::State`] of a [`StoredApp`]. Each replica has its own database.
+/// The [`Sharded::State`] of a [`StoredApp`]. Each replica has its own database, and the
+/// application's [`Default`].
 #[derive(Debug)]
 pub enum InDatabase {}
 
 #[diagnostic::do_not_recommend]
-impl<A: StoredApp> ShardState<A> for InDatabase {
+impl<A: StoredApp + Default> ShardState<A> for InDatabase {
     type App = Stored<A>;
 
     async fn start(
         builder: RaftGroupBuilder,
     ) -> Result<RaftGroupService<AppHandle<Stored<A>>>, StartError> {
-        builder.start_stored::<A>().await
+        builder.start_stored(A::default()).await
     }
 }
 

@@ -3,7 +3,7 @@
 use jraft_core::StoredApp;
 use jraft_core::store::TestApp;
 
-/// Runs `A` on a new database without a node, for a unit test.
+/// Runs `app` on a new database without a node, for a unit test.
 ///
 /// The database is migrated to [`StoredApp::VERSION`]. It is in a temporary directory, which is
 /// deleted with the result.
@@ -20,7 +20,7 @@ use jraft_core::store::TestApp;
 ///     type Command = String;
 ///     type Reply = ();
 ///
-///     fn apply(db: &Transaction, _: &ApplyContext, name: String) -> Result<(), ApplyError> {
+///     fn apply(&self, db: &Transaction, _: &ApplyContext, name: String) -> Result<(), ApplyError> {
 ///         if db.get(&name)?.is_some() {
 ///             return Err("the name is taken".into());
 ///         }
@@ -29,7 +29,7 @@ use jraft_core::store::TestApp;
 ///     }
 /// }
 ///
-/// let mut names = jraft_db::test_app::<Names>();
+/// let mut names = jraft_db::test_app(Names);
 /// names.apply("ann".to_owned()).unwrap();
 /// let error = names.apply("ann".to_owned()).unwrap_err();
 /// assert_eq!(error.to_string(), "the command failed: the name is taken");
@@ -40,8 +40,8 @@ use jraft_core::store::TestApp;
 /// # Panics
 /// Panics if the database cannot be created, or with the error of a migration.
 #[track_caller]
-pub fn test_app<A: StoredApp>() -> TestApp<A> {
-    test_app_at(A::VERSION)
+pub fn test_app<A: StoredApp>(app: A) -> TestApp<A> {
+    test_app_at(app, A::VERSION)
 }
 
 /// Like [`test_app()`], but migrates only to `version`. At version 0, no migration has run.
@@ -51,9 +51,9 @@ pub fn test_app<A: StoredApp>() -> TestApp<A> {
 /// # Panics
 /// Panics like [`test_app()`], or if `version` is above [`StoredApp::VERSION`].
 #[track_caller]
-pub fn test_app_at<A: StoredApp>(version: u32) -> TestApp<A> {
+pub fn test_app_at<A: StoredApp>(app: A, version: u32) -> TestApp<A> {
     let dir = tempfile::tempdir().expect("cannot create a temporary directory");
-    let mut app = TestApp::in_dir(dir);
+    let mut app = TestApp::in_dir(app, dir);
     if version > 0
         && let Err(error) = app.migrate(version)
     {

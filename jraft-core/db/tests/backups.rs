@@ -118,7 +118,7 @@ fn restore_is_repeated_after_damaged_backup_or_failed_import<S: Table>() {
 
     let mut restored = Cluster::stopped("a:1");
     let failure = |builder: jraft_core::RaftGroupBuilder| {
-        block_on(builder.start_stored::<Notes<S>>()).map(drop).unwrap_err()
+        block_on(builder.start_stored(Notes::<S>::default())).map(drop).unwrap_err()
     };
     fs::write(backup.join("database"), &damaged).unwrap();
     assert_contains(verify(&backup).unwrap_err(), "database: the file is corrupt");

@@ -33,11 +33,11 @@ impl StoredApp for OldBank {
     /// The sum of all balances.
     type Reply = i64;
 
-    fn migrate(db: &Transaction, _version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &Transaction, _version: u32) -> Result<(), ApplyError> {
         Ok(db.execute_batch("CREATE TABLE accounts(id INTEGER PRIMARY KEY, balance INT)")?)
     }
 
-    fn apply(db: &Transaction, _: &ApplyContext, command: OldCommand) -> Result<i64, ApplyError> {
+    fn apply(&self, db: &Transaction, _: &ApplyContext, command: OldCommand) -> Result<i64, ApplyError> {
         let OldCommand::Deposit(id) = command;
         let sql = "INSERT INTO accounts(id, balance) VALUES(?1, 1)
                    ON CONFLICT DO UPDATE SET balance = balance + 1";
@@ -47,6 +47,7 @@ impl StoredApp for OldBank {
 }
 
 /// `REWARD_VERSION` is the version that `Reward` declares. Only 2 is correct.
+#[derive(Default)]
 pub(crate) struct Bank<const REWARD_VERSION: u32 = 2>;
 
 impl<const REWARD_VERSION: u32> StoredApp for Bank<REWARD_VERSION> {
@@ -55,9 +56,9 @@ impl<const REWARD_VERSION: u32> StoredApp for Bank<REWARD_VERSION> {
     type Reply = i64;
     const VERSION: u32 = 2;
 
-    fn migrate(db: &Transaction, version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &Transaction, version: u32) -> Result<(), ApplyError> {
         match version {
-            1 => OldBank::migrate(db, version),
+            1 => OldBank.migrate(db, version),
             _ => Ok(db.execute_batch("ALTER TABLE accounts ADD COLUMN points INT DEFAULT 0")?),
         }
     }
@@ -67,19 +68,20 @@ impl<const REWARD_VERSION: u32> StoredApp for Bank<REWARD_VERSION> {
     }
 
     fn apply(
+        &self,
         db: &Transaction,
         context: &ApplyContext,
         command: Command,
     ) -> Result<i64, ApplyError> {
         match command {
-            Command::Deposit(id) => OldBank::apply(db, context, OldCommand::Deposit(id)),
+            Command::Deposit(id) => OldBank.apply(db, context, OldCommand::Deposit(id)),
             Command::Reward => {
                 Ok(db.execute("UPDATE accounts SET points = points + 1", []).map(|_| 0)?)
             }
         }
     }
 
-    fn convert(db: &Transaction, snapshot: &SnapshotReader, _: u32) -> Result<(), ApplyError> {
+    fn convert(&self, db: &Transaction, snapshot: &SnapshotReader, _: u32) -> Result<(), ApplyError> {
         for (id, (balance, points)) in snapshot.app::<InMemory>()?.0 {
             db.execute("INSERT INTO accounts VALUES(?1, ?2, ?3)", (id, balance, points))?;
         }

@@ -285,6 +285,7 @@ enum Statement {
 }
 
 /// Runs the SQL in its commands. Version 2 makes the texts unique.
+#[derive(Default)]
 struct Sql<const V: u32>;
 
 impl<const V: u32> StoredApp for Sql<V> {
@@ -293,14 +294,14 @@ impl<const V: u32> StoredApp for Sql<V> {
     type Reply = i64;
     const VERSION: u32 = V;
 
-    fn migrate(db: &Transaction, version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &Transaction, version: u32) -> Result<(), ApplyError> {
         Ok(db.execute_batch(match version {
             1 => "CREATE TABLE notes(id INTEGER PRIMARY KEY, text TEXT)",
             _ => "CREATE UNIQUE INDEX texts ON notes(text)",
         })?)
     }
 
-    fn apply(db: &Transaction, _: &ApplyContext, command: Statement) -> Result<i64, ApplyError> {
+    fn apply(&self, db: &Transaction, _: &ApplyContext, command: Statement) -> Result<i64, ApplyError> {
         match command {
             Statement::Write(sql) => Ok(db.execute(&sql, [])? as i64),
             Statement::Query(sql) => Ok(db.query_row(&sql, [], |row| row.get(0))?),

@@ -24,14 +24,20 @@ use crate::stores::{OnRows, OnSqlite};
 use crate::support::{assert_contains, wait_until};
 
 /// Stores one text, and replies with the log index. An empty text frees space.
-struct Text<F>(PhantomData<F>);
+struct Text<F>(PhantomData<fn() -> F>);
+
+impl<F> Default for Text<F> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
 
 impl<F: Fixture> StoredApp for Text<F> {
     type Store = F::Store;
     type Command = String;
     type Reply = u64;
 
-    fn apply(db: &TransactionOf<Self>, at: &ApplyContext, text: String) -> Result<u64, ApplyError> {
+    fn apply(&self, db: &TransactionOf<Self>, at: &ApplyContext, text: String) -> Result<u64, ApplyError> {
         F::put(db, 0, &text);
         Ok(at.id.index.0)
     }
@@ -89,8 +95,8 @@ pub(crate) fn single(dir: impl AsRef<Path>) -> RaftGroupBuilder {
     builder.runtime(&runtime(&Network::new(), /* is_low_on_space */ false))
 }
 
-pub(crate) fn start<A: StoredApp>(builder: RaftGroupBuilder) -> Service<A> {
-    Service(Some(block_on(builder.start_stored()).unwrap()))
+pub(crate) fn start<A: StoredApp + Default>(builder: RaftGroupBuilder) -> Service<A> {
+    Service(Some(block_on(builder.start_stored(A::default())).unwrap()))
 }
 
 /// Downloads a backup of the group "g" from its leader at `address` into `dir`.
@@ -275,7 +281,7 @@ fn older_binary_refuses_migrated_database() {
     let service = start::<Bank>(single(&dir));
     block_on(service.handle().propose(Command::Reward)).unwrap();
     service.stop();
-    let error = block_on(single(&dir).start_stored::<OldBank>()).unwrap_err();
+    let error = block_on(single(&dir).start_stored(OldBank)).unwrap_err();
     assert_contains(error, "the database has version 2");
     assert_eq!(block_on(start::<Bank>(single(&dir)).handle().read(total)).unwrap(), 0);
 }

@@ -254,13 +254,19 @@ pub(crate) const WOKEN: &str = "woken";
 /// Replies with the log index. Migration `n` writes the key `migration n`.
 pub(crate) struct Notes<S, const VERSION: u32 = 1, const RELEASE: u8 = ORIGINAL>(PhantomData<S>);
 
+impl<S, const V: u32, const RELEASE: u8> Default for Notes<S, V, RELEASE> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
 impl<S: Table, const V: u32, const RELEASE: u8> StoredApp for Notes<S, V, RELEASE> {
     type Store = S;
     type Command = Command;
     type Reply = u64;
     const VERSION: u32 = V;
 
-    fn migrate(db: &S::Transaction, version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &S::Transaction, version: u32) -> Result<(), ApplyError> {
         if version == 1 {
             S::create(db)?;
         }
@@ -278,7 +284,7 @@ impl<S: Table, const V: u32, const RELEASE: u8> StoredApp for Notes<S, V, RELEAS
         if matches!(command, Command::NeedsVersion2) { 2 } else { 1 }
     }
 
-    fn apply(db: &S::Transaction, at: &ApplyContext, command: Command) -> Result<u64, ApplyError> {
+    fn apply(&self, db: &S::Transaction, at: &ApplyContext, command: Command) -> Result<u64, ApplyError> {
         match command {
             Command::Add(key) => {
                 let exists = S::get(db, &key)?.is_some();
@@ -302,7 +308,7 @@ impl<S: Table, const V: u32, const RELEASE: u8> StoredApp for Notes<S, V, RELEAS
         Ok(at.id.index.0)
     }
 
-    fn on_time(db: &S::Transaction, at: &ApplyContext) -> Result<(), ApplyError> {
+    fn on_time(&self, db: &S::Transaction, at: &ApplyContext) -> Result<(), ApplyError> {
         let number = |value: Option<String>| value?.parse::<u64>().ok();
         while has_mistake::<S>(db, "on_time loops")? {}
         if has_mistake::<S>(db, "on_time fails")? {
@@ -315,7 +321,7 @@ impl<S: Table, const V: u32, const RELEASE: u8> StoredApp for Notes<S, V, RELEAS
         Ok(())
     }
 
-    fn wake_at(db: &S::Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
+    fn wake_at(&self, db: &S::Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
         while has_mistake::<S>(db, "wake_at loops")? {}
         match (S::get(db, WAKE_AT)?, S::get(db, WOKEN)?) {
             (Some(time), None) => Ok(Some(GroupTime(time.parse()?))),
@@ -323,7 +329,7 @@ impl<S: Table, const V: u32, const RELEASE: u8> StoredApp for Notes<S, V, RELEAS
         }
     }
 
-    fn convert(db: &S::Transaction, snapshot: &SnapshotReader, _: u32) -> Result<(), ApplyError> {
+    fn convert(&self, db: &S::Transaction, snapshot: &SnapshotReader, _: u32) -> Result<(), ApplyError> {
         for (key, value) in snapshot.app::<NotesInMemory>()?.0 {
             S::put(db, &key, &value)?;
         }

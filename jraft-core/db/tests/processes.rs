@@ -43,8 +43,8 @@ fn run_member(arguments: &str) -> ! {
     let builder = RaftGroupService::builder("bank", me).initial_conf(peers).data_dir(dir);
     let builder = builder.configure(|options| options.runtime.wal_segment_bytes = 1 << 20);
     match app {
-        "old" => serve(block_on(builder.start_stored::<OldBank>()).unwrap(), total),
-        _ => serve(block_on(builder.start_stored::<Bank>()).unwrap(), total),
+        "old" => serve(block_on(builder.start_stored(OldBank)).unwrap(), total),
+        _ => serve(block_on(builder.start_stored(Bank::<2>)).unwrap(), total),
     }
 }
 

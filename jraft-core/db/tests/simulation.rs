@@ -84,6 +84,12 @@ fn transfer(rng: &mut SimRng) -> Transfer {
 /// With `HAS_BUG`, that migration fails after its write, and so does each debit of account 0.
 struct Transfers<S, const VERSION: u32 = 1, const HAS_BUG: bool = false>(PhantomData<S>);
 
+impl<S, const VERSION: u32, const HAS_BUG: bool> Default for Transfers<S, VERSION, HAS_BUG> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
 impl<S: Accounts, const VERSION: u32, const HAS_BUG: bool> StoredApp
     for Transfers<S, VERSION, HAS_BUG>
 {
@@ -92,7 +98,7 @@ impl<S: Accounts, const VERSION: u32, const HAS_BUG: bool> StoredApp
     type Reply = i64;
     const VERSION: u32 = VERSION;
 
-    fn migrate(db: &S::Transaction, version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &S::Transaction, version: u32) -> Result<(), ApplyError> {
         if version == 1 {
             return S::create(db);
         }
@@ -100,7 +106,7 @@ impl<S: Accounts, const VERSION: u32, const HAS_BUG: bool> StoredApp
         if HAS_BUG { Err("a bug".into()) } else { Ok(()) }
     }
 
-    fn apply(db: &S::Transaction, _: &ApplyContext, transfer: Transfer) -> Result<i64, ApplyError> {
+    fn apply(&self, db: &S::Transaction, _: &ApplyContext, transfer: Transfer) -> Result<i64, ApplyError> {
         // The simulator forbids this in an `App`.
         hint::black_box(Instant::now());
         let [from, to, amount, ..] = RandomState::new().hash_one(0).to_le_bytes();
@@ -120,7 +126,7 @@ fn balanced<S: Accounts>(sim: Sim<S::View>) -> Sim<S::View> {
 }
 
 fn check_callers_get_errors<S: Accounts>(errors: &'static AtomicUsize) {
-    let sim = Sim::stored_client::<Transfers<S>, _>(move |bank, mut rng| async move {
+    let sim = Sim::stored_client(Transfers::<S>::default(), move |bank, mut rng| async move {
         let transfer = transfer(&mut rng);
         let (error, expected) = match (transfer, bank.propose(transfer).await) {
             (Transfer::Completes, Ok(_)) | (_, Err(Error::Rejected(_) | Error::Unknown(_))) => {
@@ -150,13 +156,13 @@ fn errors_and_panics_on_rows_fail_only_their_call() {
 }
 
 fn check_upgrades<S: Accounts>() {
-    let fix = Sim::stored_upgrade::<Transfers<S, 1, true>, Transfers<S>>(transfer, transfer);
+    let fix = Sim::stored_upgrade(Transfers::<S, 1, true>::default(), transfer, Transfers::<S>::default(), transfer);
     balanced::<S>(fix).seeds(1..3).run();
 
-    let failing = Sim::stored_upgrade::<Transfers<S>, Transfers<S, 2, true>>(transfer, transfer);
+    let failing = Sim::stored_upgrade(Transfers::<S>::default(), transfer, Transfers::<S, 2, true>::default(), transfer);
     balanced::<S>(failing).seeds(1..3).run();
 
-    let upgrade = || Sim::stored_upgrade::<Transfers<S>, Transfers<S, 2>>(transfer, transfer);
+    let upgrade = || Sim::stored_upgrade(Transfers::<S>::default(), transfer, Transfers::<S, 2>::default(), transfer);
     upgrade().always("migrated once", |db| matches!(S::sum(db), 0 | 1)).seeds(1..3).run();
     let violation = failure(balanced::<S>(upgrade()));
     assert_contains(&violation, "balanced: invariant violated");
@@ -177,7 +183,7 @@ fn members_on_rows_may_run_different_code() {
 
 #[test]
 fn finds_failed_first_migration() {
-    let violation = failure(Sim::stored::<Transfers<Rows, 2, true>>(transfer));
+    let violation = failure(Sim::stored(Transfers::<Rows, 2, true>::default(), transfer));
     assert_contains(violation, "the migration to version 2 failed: a bug");
 }
 
@@ -189,17 +195,17 @@ impl StoredApp for Timers {
     type Command = u64;
     type Reply = usize;
 
-    fn apply(db: &rows::Transaction, context: &ApplyContext, ms: u64) -> Result<usize, ApplyError> {
+    fn apply(&self, db: &rows::Transaction, context: &ApplyContext, ms: u64) -> Result<usize, ApplyError> {
         db.put((context.time.0 + ms).to_be_bytes(), "");
         Ok(db.prefix([]).count())
     }
 
-    fn on_time(db: &rows::Transaction, context: &ApplyContext) -> Result<(), ApplyError> {
+    fn on_time(&self, db: &rows::Transaction, context: &ApplyContext) -> Result<(), ApplyError> {
         db.clear_range(..=context.time.0.to_be_bytes());
         Ok(())
     }
 
-    fn wake_at(db: &rows::Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
+    fn wake_at(&self, db: &rows::Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
         let Some((key, _)) = db.prefix([]).next().transpose()? else { return Ok(None) };
         Ok(Some(GroupTime(u64::from_be_bytes(key[..].try_into()?))))
     }
@@ -208,7 +214,7 @@ impl StoredApp for Timers {
 #[test]
 #[ignore = "takes several seconds"]
 fn timers_on_rows_survive_crashes() {
-    Sim::stored::<Timers>(|rng| rng.within(1, 300)).seeds(1..3).run();
+    Sim::stored(Timers, |rng| rng.within(1, 300)).seeds(1..3).run();
 }
 
 /// Inserts a set of IDs in the order of a `HashMap`, and fails on one that exists.
@@ -219,11 +225,11 @@ impl StoredApp for Buggy {
     type Command = Vec<u32>;
     type Reply = ();
 
-    fn migrate(db: &sqlite::Transaction, _version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &sqlite::Transaction, _version: u32) -> Result<(), ApplyError> {
         Ok(db.execute_batch("CREATE TABLE ids(id UNIQUE)")?)
     }
 
-    fn apply(db: &sqlite::Transaction, _: &ApplyContext, ids: Vec<u32>) -> Result<(), ApplyError> {
+    fn apply(&self, db: &sqlite::Transaction, _: &ApplyContext, ids: Vec<u32>) -> Result<(), ApplyError> {
         for id in ids.into_iter().zip(0..).collect::<HashMap<_, _>>().keys() {
             db.execute("INSERT INTO ids VALUES(?1)", [id])?;
         }
@@ -235,7 +241,7 @@ impl StoredApp for Buggy {
 #[ignore = "takes several seconds"]
 fn order_of_hash_map_and_violated_constraints_are_harmless() {
     let ids = |rng: &mut SimRng| (0..4).map(|_| rng.below(200) as u32).collect();
-    Sim::stored::<Buggy>(ids).seeds(1..3).run();
+    Sim::stored(Buggy, ids).seeds(1..3).run();
 }
 
 /// Stores the result of a SQL function that differs between calls.
@@ -246,7 +252,7 @@ impl StoredApp for StatefulFunction {
     type Command = ();
     type Reply = ();
 
-    fn open(location: &Location) -> io::Result<Sqlite> {
+    fn open(&self, location: &Location) -> io::Result<Sqlite> {
         static CALLS: AtomicI64 = AtomicI64::new(0);
         Sqlite::open_with(location, |db| {
             let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
@@ -256,16 +262,16 @@ impl StoredApp for StatefulFunction {
         })
     }
 
-    fn migrate(db: &sqlite::Transaction, _version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &sqlite::Transaction, _version: u32) -> Result<(), ApplyError> {
         Ok(db.execute_batch("CREATE TABLE results(value)")?)
     }
 
-    fn apply(db: &sqlite::Transaction, _: &ApplyContext, (): ()) -> Result<(), ApplyError> {
+    fn apply(&self, db: &sqlite::Transaction, _: &ApplyContext, (): ()) -> Result<(), ApplyError> {
         Ok(db.execute_batch("INSERT INTO results VALUES(calls())")?)
     }
 }
 
 #[test]
 fn finds_sql_that_is_not_deterministic() {
-    assert_contains(failure(Sim::stored::<StatefulFunction>(|_| ())), "state divergence");
+    assert_contains(failure(Sim::stored(StatefulFunction, |_| ())), "state divergence");
 }

@@ -35,7 +35,7 @@ pub(crate) struct Group<A: StoredApp> {
     dir: TempDir,
 }
 
-impl<A: StoredApp<Command = Script, Reply = ()>> Group<A> {
+impl<A: StoredApp<Command = Script, Reply = ()> + Default> Group<A> {
     /// Starts a group that does not migrate beyond `version`, and waits until all members serve.
     pub(crate) fn start(version: u32, backup: Option<&Path>) -> Self {
         let mut group = Self {
@@ -370,6 +370,7 @@ impl App for InMemory {
     fn apply(&mut self, (): ()) {}
 }
 
+#[derive(Default)]
 struct OnRows;
 
 impl StoredApp for OnRows {
@@ -378,6 +379,7 @@ impl StoredApp for OnRows {
     type Reply = ();
 
     fn apply(
+        &self,
         _: &jraft_core::store::TransactionOf<Self>,
         _: &ApplyContext,
         (): (),
@@ -410,6 +412,7 @@ fn rejects_backup_of_rows_or_app() {
 }
 
 /// An application that has had two migrations before it was replicated.
+#[derive(Default)]
 struct Notes;
 
 impl StoredApp for Notes {
@@ -418,11 +421,11 @@ impl StoredApp for Notes {
     type Reply = ();
     const VERSION: u32 = 3;
 
-    fn open(location: &Location) -> std::io::Result<Sqlite> {
+    fn open(&self, location: &Location) -> std::io::Result<Sqlite> {
         Sqlite::open_with(location, add_functions)
     }
 
-    fn migrate(db: &Transaction, version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &Transaction, version: u32) -> Result<(), ApplyError> {
         assert_eq!(version, 3, "the file has the earlier migrations");
         Ok(db.execute_batch("ALTER TABLE notes ADD size; UPDATE notes SET size = length(text)")?)
     }
@@ -431,7 +434,7 @@ impl StoredApp for Notes {
         *version
     }
 
-    fn apply(db: &Transaction, _: &ApplyContext, (_, sql): Script) -> Result<(), ApplyError> {
+    fn apply(&self, db: &Transaction, _: &ApplyContext, (_, sql): Script) -> Result<(), ApplyError> {
         Ok(db.execute_batch(&sql)?)
     }
 }
@@ -478,7 +481,7 @@ fn second_import_is_refused_unless_it_is_the_same() {
         paths
     });
     let dir = tempdir().unwrap();
-    let start = |backup: &Path| block_on(single(&dir).recover_from(backup).start_stored::<Notes>());
+    let start = |backup: &Path| block_on(single(&dir).recover_from(backup).start_stored(Notes));
     assert_contains(start(&first.source).unwrap_err(), "sqlite-to-backup");
     for _ in 0..2 {
         block_on(start(&first.backup).unwrap().shutdown()).unwrap();

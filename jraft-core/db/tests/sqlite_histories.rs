@@ -68,6 +68,7 @@ fn add_functions(db: &Connection) -> rusqlite::Result<()> {
     Ok(())
 }
 
+#[derive(Default)]
 struct Program;
 
 impl StoredApp for Program {
@@ -77,11 +78,11 @@ impl StoredApp for Program {
     /// The group's version limit selects the migrations that run.
     const VERSION: u32 = 999;
 
-    fn open(location: &Location) -> io::Result<Sqlite> {
+    fn open(&self, location: &Location) -> io::Result<Sqlite> {
         Sqlite::open_with(location, add_functions)
     }
 
-    fn migrate(db: &Transaction, version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &Transaction, version: u32) -> Result<(), ApplyError> {
         Ok(db.execute_batch(&History::current().steps[version as usize - 1].migration)?)
     }
 
@@ -89,7 +90,7 @@ impl StoredApp for Program {
         *version
     }
 
-    fn apply(db: &Transaction, _: &ApplyContext, (_, sql): Script) -> Result<(), ApplyError> {
+    fn apply(&self, db: &Transaction, _: &ApplyContext, (_, sql): Script) -> Result<(), ApplyError> {
         Ok(db.execute_batch(&sql)?)
     }
 }

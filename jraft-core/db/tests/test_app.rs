@@ -21,7 +21,7 @@ impl StoredApp for Names {
 
     const VERSION: u32 = 2;
 
-    fn migrate(db: &Transaction, version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &Transaction, version: u32) -> Result<(), ApplyError> {
         if version == 2 {
             for row in db.prefix([]) {
                 let (name, expiry) = row?;
@@ -35,7 +35,7 @@ impl StoredApp for Names {
         Ok(())
     }
 
-    fn apply(db: &Transaction, context: &ApplyContext, name: String) -> Result<usize, ApplyError> {
+    fn apply(&self, db: &Transaction, context: &ApplyContext, name: String) -> Result<usize, ApplyError> {
         let key = if context.version >= 2 { name.to_ascii_uppercase() } else { name.clone() };
         db.put(key, (context.time + LIFETIME).0.to_be_bytes());
         match name.as_str() {
@@ -45,7 +45,7 @@ impl StoredApp for Names {
         }
     }
 
-    fn on_time(db: &Transaction, context: &ApplyContext) -> Result<(), ApplyError> {
+    fn on_time(&self, db: &Transaction, context: &ApplyContext) -> Result<(), ApplyError> {
         for row in db.prefix([]) {
             let (name, expiry) = row?;
             if decode_time(&expiry) <= context.time {
@@ -55,7 +55,7 @@ impl StoredApp for Names {
         Ok(())
     }
 
-    fn wake_at(db: &Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
+    fn wake_at(&self, db: &Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
         Ok(db.prefix([]).map(|row| decode_time(&row.unwrap().1)).min())
     }
 }
@@ -72,7 +72,7 @@ fn names(app: &TestApp<Names>) -> Vec<String> {
 
 #[test]
 fn command_returns_its_reply_at_the_latest_version() {
-    let mut app = test_app::<Names>();
+    let mut app = test_app(Names);
     assert_eq!(app.apply("ann".into()).unwrap(), 1);
     assert_eq!(app.apply("bob".into()).unwrap(), 2);
     assert_eq!(names(&app), ["ANN", "BOB"]);
@@ -80,7 +80,7 @@ fn command_returns_its_reply_at_the_latest_version() {
 
 #[test]
 fn error_or_panic_undoes_only_its_command() {
-    let mut app = test_app::<Names>();
+    let mut app = test_app(Names);
     app.apply("ann".into()).unwrap();
     for (name, message) in [("error", "a bad name"), ("panic", "a worse name")] {
         let Err(Error::Command(error)) = app.apply(name.into()) else { panic!("it must fail") };
@@ -92,7 +92,7 @@ fn error_or_panic_undoes_only_its_command() {
 
 #[test]
 fn migration_changes_existing_rows() {
-    let mut app = test_app_at::<Names>(1);
+    let mut app = test_app_at(Names, 1);
     app.apply("ann".into()).unwrap();
     assert_eq!(names(&app), ["ann"]);
     app.migrate(2).unwrap();
@@ -101,7 +101,7 @@ fn migration_changes_existing_rows() {
 
 #[test]
 fn failed_migration_keeps_the_version_and_the_data() {
-    let mut app = test_app_at::<Names>(1);
+    let mut app = test_app_at(Names, 1);
     app.apply("Ann".into()).unwrap();
     app.apply("ann".into()).unwrap();
     assert_contains(app.migrate(2).unwrap_err(), "differ only in case");
@@ -112,12 +112,12 @@ fn failed_migration_keeps_the_version_and_the_data() {
 #[test]
 #[should_panic(expected = "`VERSION` is 2")]
 fn unknown_version_panics() {
-    drop(test_app_at::<Names>(3));
+    drop(test_app_at(Names, 3));
 }
 
 #[test]
 fn advance_wakes_the_application_when_it_is_due() {
-    let mut app = test_app::<Names>();
+    let mut app = test_app(Names);
     let start = app.time();
     app.apply("ann".into()).unwrap();
     app.advance(LIFETIME / 2).unwrap();

@@ -141,7 +141,7 @@ fn older_binary_refuses_to_start_after_migration<S: Table>() {
     cluster.start::<S, 2, ORIGINAL>(&[0]);
     wait_until(|| cluster.member(0).version() == 2);
     cluster.stop(&[0]);
-    let error = block_on(cluster.builder(0).start_stored::<Notes<S>>()).unwrap_err();
+    let error = block_on(cluster.builder(0).start_stored(Notes::<S>::default())).unwrap_err();
     assert_contains(error, "the database has version 2");
 
     cluster.start::<S, 2, ORIGINAL>(&[0]);
@@ -230,7 +230,7 @@ fn app_cannot_be_switched_in_place<S: Table>() {
             block_on(app.node().snapshot()).unwrap();
         }
         block_on(app.shutdown()).unwrap();
-        let error = block_on(cluster.builder(0).start_stored::<Notes<S>>()).unwrap_err();
+        let error = block_on(cluster.builder(0).start_stored(Notes::<S>::default())).unwrap_err();
         assert_contains(error, "start it with `start_app`");
     }
     assert_eq!(block_on(start_app().handle().read(|notes| notes.0.len())).unwrap(), 2);

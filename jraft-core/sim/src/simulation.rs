@@ -239,15 +239,16 @@ impl<V: 'static> Sim<V> {
     /// from entropy. `evaluation_timeout_ms` does not apply, so an endless query hangs the test.
     ///
     /// ```ignore
-    /// Sim::stored::<Bank>(|rng| (rng.choose(&["ann", "bob"]).to_owned(), rng.below(9) as i32 - 4))
+    /// Sim::stored(Bank, |rng| (rng.choose(&["ann", "bob"]).to_owned(), rng.below(9) as i32 - 4))
     ///     .always("no debts", |db| !db.prepare(DEBTS).unwrap().exists([]).unwrap())
     ///     .run();
     /// ```
     pub fn stored<A: StoredApp<Store: Store<View = V>>>(
+        app: A,
         generate: impl Fn(&mut SimRng) -> A::Command + Send + Sync + 'static,
     ) -> Self {
         Self::with_spec_builder(|invariants| {
-            stored_spec::<A>(Clients::Generate(Box::new(generate)), invariants)
+            stored_spec(app, Clients::Generate(Box::new(generate)), invariants)
         })
     }
 
@@ -257,11 +258,12 @@ impl<V: 'static> Sim<V> {
         A: StoredApp<Store: Store<View = V>>,
         F: Future<Output = ()> + Send + 'static,
     >(
+        app: A,
         run: impl Fn(StoredHandle<A>, SimRng) -> F + Send + Sync + 'static,
     ) -> Self {
         let run =
             Arc::new(move |handle, rng| -> BoxFuture<'static, ()> { Box::pin(run(handle, rng)) });
-        Self::with_spec_builder(|invariants| stored_spec::<A>(Clients::Run(run), invariants))
+        Self::with_spec_builder(|invariants| stored_spec(app, Clients::Run(run), invariants))
     }
 
     /// Like [`Sim::upgrade`], for a [`StoredApp`].
@@ -271,13 +273,15 @@ impl<V: 'static> Sim<V> {
     /// fail, and the group must then keep serving the old version. The members that run `A` check
     /// the invariants with both schemas.
     pub fn stored_upgrade<Old: StoredApp, A: StoredApp<Store: Store<View = V>>>(
+        old_app: Old,
         old_generate: impl Fn(&mut SimRng) -> Old::Command + Send + Sync + 'static,
+        app: A,
         generate: impl Fn(&mut SimRng) -> A::Command + Send + Sync + 'static,
     ) -> Self {
-        let previous = stored_spec::<Old>(Clients::Generate(Box::new(old_generate)), Vec::new());
+        let previous = stored_spec(old_app, Clients::Generate(Box::new(old_generate)), Vec::new());
         Self::with_spec_builder(|invariants| AppSpec {
             previous: Some(Box::new(previous)),
-            ..stored_spec::<A>(Clients::Generate(Box::new(generate)), invariants)
+            ..stored_spec(app, Clients::Generate(Box::new(generate)), invariants)
         })
     }
 }

@@ -20,18 +20,21 @@ use crate::file::SimFile;
 
 /// Builds the simulator's description of a `StoredApp`.
 pub(crate) fn stored_spec<A: StoredApp>(
+    app: A,
     clients: Clients<Stored<A>>,
     invariants: Vec<Invariant<ViewOf<A>>>,
 ) -> AppSpec {
+    let app = Arc::new(app);
     let invariants = Arc::new(invariants);
     let spec = typed_spec(clients, move |open_file, client| {
         let dir = temp_dir();
         let file = open_file();
         let location = Location::new(dir.path(), "sim".parse().expect("the name is valid"));
         let app = StandaloneApp::<Stored<A>, dyn Database>::stored(
+            Arc::clone(&app),
             location,
-            Box::new(move |location| {
-                Ok(Arc::new(exempt(|| SimStore::restore(A::open(location)?, &file))?))
+            Box::new(move |app, location| {
+                Ok(Arc::new(exempt(|| SimStore::restore(app.open(location)?, &file))?))
             }),
         );
         Box::new(StoredAdapter { app, invariants: Arc::clone(&invariants), client, _dir: dir })

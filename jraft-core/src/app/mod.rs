@@ -85,7 +85,7 @@ use crate::state_machine::{ApplyContext, GroupTime};
 #[diagnostic::on_unimplemented(
     message = "`{Self}` does not implement `App`",
     note = "`start_app` replicates an `App`, whose state is in memory",
-    note = "for a `StoredApp`, call `start_stored::<{Self}>()`; for a `StateMachine`, call `start`"
+    note = "for a `StoredApp`, call `start_stored`; for a `StateMachine`, call `start`"
 )]
 pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// The command type. Lists and maps can be nested up to 128 levels deep.

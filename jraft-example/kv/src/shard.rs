@@ -14,6 +14,7 @@ use crate::resp::Reply;
 use crate::script;
 
 /// The application that the Raft group of a shard replicates.
+#[derive(Default)]
 pub struct Shard;
 
 impl StoredApp for Shard {
@@ -22,6 +23,7 @@ impl StoredApp for Shard {
     type Reply = Option<Vec<Reply>>;
 
     fn apply(
+        &self,
         db: &rows::Transaction,
         context: &ApplyContext,
         batch: Batch,
@@ -37,11 +39,11 @@ impl StoredApp for Shard {
         writes.iter().all(Write::frees_space)
     }
 
-    fn on_time(db: &rows::Transaction, context: &ApplyContext) -> Result<(), ApplyError> {
+    fn on_time(&self, db: &rows::Transaction, context: &ApplyContext) -> Result<(), ApplyError> {
         Ok(Keyspace::update(db, |keyspace| keyspace.advance_time(context.time.0))?)
     }
 
-    fn wake_at(db: &rows::Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
+    fn wake_at(&self, db: &rows::Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
         // The library wakes less often if the time stays the same, as it would while many keys with
         // one deadline are deleted.
         let Header { time, next_deadline, .. } = Header::read(db)?;

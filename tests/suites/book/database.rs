@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::bank::Bank;
 
 async fn use_bank(builder: RaftGroupBuilder) -> TestResult {
-    let service = builder.data_dir("data").start_stored::<Bank>().await?;
+    let service = builder.data_dir("data").start_stored(Bank).await?;
     let bank: &StoredHandle<Bank> = service.handle();
     let balance = bank.propose(("ann".to_owned(), 5)).await?;
     let sql = "SELECT sum(balance) FROM accounts";
@@ -35,7 +35,7 @@ impl StoredApp for Shop {
     type Command = String;
     type Reply = Result<(), SoldOut>;
 
-    fn apply(db: &Transaction, _: &ApplyContext, item: String) -> Result<Self::Reply, ApplyError> {
+    fn apply(&self, db: &Transaction, _: &ApplyContext, item: String) -> Result<Self::Reply, ApplyError> {
         let result = db.savepoint(|| {
             db.execute("INSERT INTO orders(item) VALUES(?1)", [&item])?;
             db.execute("UPDATE stock SET amount = amount - 1 WHERE item = ?1", [&item])
@@ -77,7 +77,7 @@ impl StoredApp for NewBank {
     type Reply = ();
     const VERSION: u32 = 2;
 
-    fn migrate(db: &Transaction, version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &Transaction, version: u32) -> Result<(), ApplyError> {
         Ok(db.execute_batch(match version {
             1 => "CREATE TABLE accounts(name TEXT PRIMARY KEY, balance INT)",
             2 => "ALTER TABLE accounts ADD COLUMN frozen INT DEFAULT 0",
@@ -90,6 +90,7 @@ impl StoredApp for NewBank {
     }
 
     fn convert(
+        &self,
         db: &Transaction,
         snapshot: &SnapshotReader,
         _version: u32,
@@ -100,7 +101,7 @@ impl StoredApp for NewBank {
         Ok(())
     }
 
-    fn apply(_: &Transaction, _: &ApplyContext, _: Command) -> Result<(), ApplyError> {
+    fn apply(&self, _: &Transaction, _: &ApplyContext, _: Command) -> Result<(), ApplyError> {
         Ok(())
     }
 }

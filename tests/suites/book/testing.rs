@@ -51,7 +51,7 @@ fn test_upgrade() {
 
 #[test]
 fn overdraft_fails() {
-    let mut bank = jraft_db::test_app::<Bank>();
+    let mut bank = jraft_db::test_app(Bank);
     assert_eq!(bank.apply(("ann".into(), 5)).unwrap(), 5);
     let error = bank.apply(("ann".into(), -6)).unwrap_err();
     assert!(error.to_string().contains("CHECK constraint failed"));
@@ -59,7 +59,7 @@ fn overdraft_fails() {
 
 fn simulate_bank() {
     let debts = "SELECT 1 FROM accounts WHERE balance < 0";
-    Sim::stored::<Bank>(|rng| (rng.choose(&["ann", "bob"]).to_owned(), rng.below(9) as i32 - 4))
+    Sim::stored(Bank, |rng| (rng.choose(&["ann", "bob"]).to_owned(), rng.below(9) as i32 - 4))
         .always("no debts", |db| !db.prepare(debts).unwrap().exists([]).unwrap())
         .run();
 }

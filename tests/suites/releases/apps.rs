@@ -36,6 +36,7 @@ impl Sharded for InMemory {
     }
 }
 
+#[derive(Default)]
 pub(super) struct InRows;
 
 pub(super) fn read_row(db: &rows::View) -> i64 {
@@ -47,7 +48,7 @@ impl StoredApp for InRows {
     type Command = i64;
     type Reply = i64;
 
-    fn apply(db: &rows::Transaction, _: &ApplyContext, delta: i64) -> Result<i64, ApplyError> {
+    fn apply(&self, db: &rows::Transaction, _: &ApplyContext, delta: i64) -> Result<i64, ApplyError> {
         db.put("sum", (read_row(db) + delta).to_be_bytes());
         Ok(read_row(db))
     }
@@ -62,6 +63,7 @@ impl Sharded for InRows {
     }
 }
 
+#[derive(Default)]
 pub(super) struct InSqlite;
 
 impl StoredApp for InSqlite {
@@ -69,11 +71,11 @@ impl StoredApp for InSqlite {
     type Command = i64;
     type Reply = i64;
 
-    fn migrate(db: &sqlite::Transaction, _version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &sqlite::Transaction, _version: u32) -> Result<(), ApplyError> {
         Ok(db.execute_batch("CREATE TABLE sum(n INT); INSERT INTO sum VALUES(0)")?)
     }
 
-    fn apply(db: &sqlite::Transaction, _: &ApplyContext, delta: i64) -> Result<i64, ApplyError> {
+    fn apply(&self, db: &sqlite::Transaction, _: &ApplyContext, delta: i64) -> Result<i64, ApplyError> {
         Ok(db.query_row("UPDATE sum SET n = n + ?1 RETURNING n", [delta], |row| row.get(0))?)
     }
 }

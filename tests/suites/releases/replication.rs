@@ -89,7 +89,7 @@ impl Counter for InRows {
     type App = Stored<Self>;
 
     async fn start(builder: RaftGroupBuilder) -> Result<Service<Self>, StartError> {
-        builder.start_stored::<Self>().await
+        builder.start_stored(Self).await
     }
 
     fn sum(db: &rows::View) -> i64 {
@@ -101,7 +101,7 @@ impl Counter for InSqlite {
     type App = Stored<Self>;
 
     async fn start(builder: RaftGroupBuilder) -> Result<Service<Self>, StartError> {
-        builder.start_stored::<Self>().await
+        builder.start_stored(Self).await
     }
 
     fn sum(db: &sqlite::View) -> i64 {

@@ -32,7 +32,7 @@ impl ShardState<Self> for ManualDelivery {
     async fn start(
         builder: RaftGroupBuilder,
     ) -> Result<RaftGroupService<StoredHandle<Bank>>, StartError> {
-        builder.start_stored::<Bank>().await
+        builder.start_stored(Bank).await
     }
 }
 

@@ -12,6 +12,7 @@
 //!     type Reply = bool;
 //!
 //!     fn apply(
+//!         &self,
 //!         db: &Transaction,
 //!         _: &ApplyContext,
 //!         (name, owner): Self::Command,

@@ -34,9 +34,10 @@ const OPENED_FIRST: &str = "`open` must be the first call";
 /// The store of `A`, or the simulator's wrapper around it.
 pub(super) type DynStore<A> = dyn Store<Transaction = TransactionOf<A>, View = ViewOf<A>>;
 pub(in crate::app) type OpenStore<A> =
-    Box<dyn Fn(&Location) -> io::Result<Arc<DynStore<A>>> + Send>;
+    Box<dyn Fn(&A, &Location) -> io::Result<Arc<DynStore<A>>> + Send>;
 
 pub(in crate::app) struct StoredDatabase<A: StoredApp> {
+    app: Arc<A>,
     location: Location,
     open: OpenStore<A>,
     /// Unset during the start, in a test, and in a simulation.
@@ -73,8 +74,9 @@ enum ReplayError {
 }
 
 impl<A: StoredApp> StoredDatabase<A> {
-    pub(in crate::app) fn new(location: Location, open: OpenStore<A>) -> Self {
+    pub(in crate::app) fn new(app: Arc<A>, location: Location, open: OpenStore<A>) -> Self {
         Self {
+            app,
             location,
             open,
             node: Arc::default(),
@@ -94,13 +96,13 @@ impl<A: StoredApp> StoredDatabase<A> {
         }
     }
 
-    /// Creates the adapter for the store that `A` opens.
-    pub(super) fn at(location: Location) -> Self {
-        let open: OpenStore<A> = Box::new(|location| {
+    /// Creates the adapter for the store that `app` opens.
+    pub(super) fn at(app: A, location: Location) -> Self {
+        let open: OpenStore<A> = Box::new(|app, location| {
             location.prepare()?;
-            Ok(Arc::new(A::open(location)?))
+            Ok(Arc::new(app.open(location)?))
         });
-        Self::new(location, open)
+        Self::new(Arc::new(app), location, open)
     }
 
     pub(in crate::app) fn reader(&self) -> Reader<ViewOf<A>> {
@@ -187,7 +189,7 @@ impl<A: StoredApp> StoredDatabase<A> {
         let store = self.store.as_deref().expect(OPENED_FIRST);
         let backoff = &mut self.wake_at_backoff;
         let result =
-            evaluation::wake_at::<A>(store, self.schema_version, self.time, timeout, backoff);
+            evaluation::wake_at(&*self.app, store, self.schema_version, self.time, timeout, backoff);
         let result = match result {
             // The next entry causes another attempt.
             Err(error) if can_retry(&error) => return Ok(()),
@@ -223,7 +225,7 @@ impl<A: StoredApp> StoredDatabase<A> {
         }
         let transaction = store.begin()?;
         if needs_conversion {
-            evaluation::convert::<A>(&**store, &transaction, snapshot, context)?;
+            evaluation::convert(&*self.app, &**store, &transaction, snapshot, context)?;
         }
         store.commit(transaction, &header(context.version, position))
     }
@@ -291,7 +293,7 @@ pub(super) fn replay_entry<A: StoredApp>(
 impl<A: StoredApp> Database for StoredDatabase<A> {
     fn open(&mut self) -> Result<Position, ApplyError> {
         let name = format!("the database of {:?}", self.location);
-        let store = (self.open)(&self.location).map_err(|error| format!("{name}: {error}"))?;
+        let store = (self.open)(&self.app, &self.location).map_err(|error| format!("{name}: {error}"))?;
         self.weak_store.get_or_init(|| Arc::downgrade(&store));
         self.store = Some(store);
         let header = self.read_header().map_err(|error| format!("{name}: {error}"))?;
@@ -307,7 +309,8 @@ impl<A: StoredApp> Database for StoredDatabase<A> {
     fn begin_round(&mut self) -> io::Result<Box<dyn RoundEvaluator + '_>> {
         self.clear_if_needed()?;
         let store = self.store.as_deref().expect(OPENED_FIRST);
-        Ok(Box::new(StoredRound::<A>::begin(store, &self.status, &mut self.on_time_backoff)?))
+        let round = StoredRound::begin(&*self.app, store, &self.status, &mut self.on_time_backoff)?;
+        Ok(Box::new(round))
     }
 
     fn replay(&mut self, mut entries: &[EntryWrites]) -> Result<usize, ApplyError> {

@@ -28,6 +28,7 @@ const RECORDING_OVERHEAD_BYTES: usize = 4;
 
 /// One round of evaluations, in a transaction that is never committed.
 pub(super) struct StoredRound<'a, A: StoredApp> {
+    app: &'a A,
     store: &'a DynStore<A>,
     transaction: TransactionOf<A>,
     status: &'a AppStatus,
@@ -51,12 +52,13 @@ impl Failure {
 
 impl<'a, A: StoredApp> StoredRound<'a, A> {
     pub(super) fn begin(
+        app: &'a A,
         store: &'a DynStore<A>,
         status: &'a AppStatus,
         on_time_backoff: &'a mut AbortBackoff,
     ) -> io::Result<Self> {
         let transaction = store.begin()?;
-        Ok(Self { store, transaction, status, on_time_backoff, reply_buffer: BytesMut::new() })
+        Ok(Self { app, store, transaction, status, on_time_backoff, reply_buffer: BytesMut::new() })
     }
 
     /// Runs `on_time` and, unless that aborts the transaction, `apply`.
@@ -86,7 +88,7 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         // The command must not repeat the random numbers of `on_time`.
         let call = Call { seed: !context.seed, ..command_call(context, writes) };
         let result = record::<A, _>(self.store, &self.transaction, &call, "on_time", || {
-            A::on_time(&self.transaction, &context.entry)
+            self.app.on_time(&self.transaction, &context.entry)
         })?;
         self.on_time_backoff.record_call(context.entry.time, is_aborted(&result));
         let result = match result {
@@ -112,7 +114,7 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         self.reply_buffer.clear();
         let call = command_call(context, writes);
         let result = record::<A, _>(self.store, &self.transaction, &call, "apply", || {
-            let reply = A::apply(&self.transaction, &context.entry, decode_committed(command)?)?;
+            let reply = self.app.apply(&self.transaction, &context.entry, decode_committed(command)?)?;
             Ok(encode_reply(&mut self.reply_buffer, &reply))
         })?;
         let (reply, recording) = match result {
@@ -163,7 +165,7 @@ impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
         context: &EvaluationContext,
         from: u32,
     ) -> io::Result<Result<Vec<u8>, String>> {
-        match migrate::<A>(self.store, &self.transaction, context, from) {
+        match migrate(self.app, self.store, &self.transaction, context, from) {
             // A retry would fill the disk again, and pause the commands that could free space.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 let version = context.entry.version;
@@ -190,6 +192,7 @@ fn command_call(context: &EvaluationContext, writes: &[u8]) -> Call {
 /// Runs the migrations after version `from`, up to that of `context`. Returns their recordings, or
 /// why one has failed.
 fn migrate<A: StoredApp>(
+    app: &A,
     store: &DynStore<A>,
     transaction: &TransactionOf<A>,
     context: &EvaluationContext,
@@ -204,7 +207,7 @@ fn migrate<A: StoredApp>(
             max_bytes: context.max_bytes.saturating_sub(writes.len() + RECORDING_OVERHEAD_BYTES),
             timeout: None,
         };
-        let run = || A::migrate(transaction, version);
+        let run = || app.migrate(transaction, version);
         match record::<A, _>(store, transaction, &call, "migrate", run)? {
             // Even without writes, the entry must reach the store, which records the version.
             Ok(((), recording)) => put_bytes(&mut writes, &recording),
@@ -219,6 +222,7 @@ fn migrate<A: StoredApp>(
 /// Creates the schema of the snapshot's version in `transaction`, and converts the snapshot. All
 /// members must get the same result, so the seed is fixed.
 pub(super) fn convert<A: StoredApp>(
+    app: &A,
     store: &DynStore<A>,
     transaction: &TransactionOf<A>,
     snapshot: &SnapshotReader,
@@ -231,10 +235,10 @@ pub(super) fn convert<A: StoredApp>(
         timeout: Duration::MAX,
         are_timers_paused: false,
     };
-    migrate::<A>(store, transaction, &context, /* from */ 0)?.map_err(io::Error::other)?;
+    migrate(app, store, transaction, &context, /* from */ 0)?.map_err(io::Error::other)?;
 
     let call = Call { time: entry.time, ..Call::new(CallKind::Conversion) };
-    let run = || A::convert(transaction, snapshot, entry.version);
+    let run = || app.convert(transaction, snapshot, entry.version);
     match record::<A, _>(store, transaction, &call, "convert", run)? {
         Ok(_) => Ok(()),
         Err(failure) => Err(io::Error::other(failure.of("convert").message)),
@@ -243,6 +247,7 @@ pub(super) fn convert<A: StoredApp>(
 
 /// Returns the result of [`StoredApp::wake_at`], or why it has failed. Discards its writes.
 pub(super) fn wake_at<A: StoredApp>(
+    app: &A,
     store: &DynStore<A>,
     version: u32,
     time: GroupTime,
@@ -251,7 +256,7 @@ pub(super) fn wake_at<A: StoredApp>(
 ) -> io::Result<Result<Option<GroupTime>, String>> {
     let transaction = store.begin()?;
     let call = Call { time, timeout, ..Call::new(CallKind::Command) };
-    let run = || A::wake_at(&transaction, version);
+    let run = || app.wake_at(&transaction, version);
     let result = record::<A, _>(store, &transaction, &call, "wake_at", run)?;
     backoff.record_call(time, is_aborted(&result));
     Ok(match result {

@@ -43,12 +43,15 @@ pub type ViewOf<A> = <<A as StoredApp>::Store as Store>::View;
 /// run takes effect. It must therefore change only the database, and keep no state elsewhere. No
 /// other command runs meanwhile, so it should not wait for the network. An endless loop in Rust,
 /// unlike one in SQL, cannot be interrupted.
+///
+/// The value itself is not replicated. Use its fields for the settings of this process, such as a
+/// limit from the command line. A command sees those of the member that leads at that moment.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` does not implement `StoredApp`",
     note = "`start_stored` replicates a `StoredApp`, whose state is in a database",
     note = "for an `App`, call `start_app`; for a `StateMachine`, call `start`"
 )]
-pub trait StoredApp: 'static {
+pub trait StoredApp: Send + Sync + 'static {
     /// The database, such as `Sqlite` or `Rows` from the crate `jraft-db`.
     type Store: Store;
     /// The command type. See [`App::Command`](crate::App::Command).
@@ -66,7 +69,7 @@ pub trait StoredApp: 'static {
     ///
     /// # Errors
     /// An error fails the start of the node.
-    fn open(location: &Location) -> io::Result<Self::Store> {
+    fn open(&self, location: &Location) -> io::Result<Self::Store> {
         Self::Store::open(location)
     }
 
@@ -83,7 +86,7 @@ pub trait StoredApp: 'static {
     /// # Errors
     /// After an error or a panic, the group keeps its version and its data, and its status shows
     /// the error. The old binary can still return. The next leader tries again.
-    fn migrate(_db: &TransactionOf<Self>, _version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, _db: &TransactionOf<Self>, _version: u32) -> Result<(), ApplyError> {
         Ok(())
     }
 
@@ -98,6 +101,7 @@ pub trait StoredApp: 'static {
     /// If the database itself fails, this member halts and another one leads, whatever this
     /// function returns.
     fn apply(
+        &self,
         db: &TransactionOf<Self>,
         context: &ApplyContext,
         command: Self::Command,
@@ -126,7 +130,7 @@ pub trait StoredApp: 'static {
     /// that repeats, the leader skips this function for 10 to 60 seconds at a time.
     ///
     /// If only the command fails, the writes of this call stay.
-    fn on_time(_db: &TransactionOf<Self>, _context: &ApplyContext) -> Result<(), ApplyError> {
+    fn on_time(&self, _db: &TransactionOf<Self>, _context: &ApplyContext) -> Result<(), ApplyError> {
         Ok(())
     }
 
@@ -138,7 +142,7 @@ pub trait StoredApp: 'static {
     /// # Errors
     /// An error or a panic shows in the leader's status. No wake-up happens until a call succeeds.
     /// Like `on_time`, this function is skipped for a while if it keeps exceeding the time limit.
-    fn wake_at(_db: &TransactionOf<Self>, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
+    fn wake_at(&self, _db: &TransactionOf<Self>, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
         Ok(None)
     }
 
@@ -154,6 +158,7 @@ pub trait StoredApp: 'static {
     /// # Errors
     /// An error stops the member, and leaves the snapshot intact. The default always fails.
     fn convert(
+        &self,
         _db: &TransactionOf<Self>,
         _snapshot: &SnapshotReader,
         _version: u32,

@@ -9,7 +9,7 @@ use crate::app::start::app_info;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
 impl RaftGroupBuilder {
-    /// Starts a node that replicates the database of `A`. The returned service provides a
+    /// Starts a node that replicates the database of `app`. The returned service provides a
     /// [`StoredHandle`], which serves proposals and reads even if this node is not the leader.
     ///
     /// The database is in the [data directory](Self::data_dir), unless
@@ -22,9 +22,10 @@ impl RaftGroupBuilder {
     /// higher version than `A`.
     pub async fn start_stored<A: StoredApp>(
         mut self,
+        app: A,
     ) -> Result<RaftGroupService<StoredHandle<A>>, StartError> {
         let location = self.database_location()?;
-        let database = StoredDatabase::<A>::at(location.clone());
+        let database = StoredDatabase::at(app, location.clone());
         let node = Arc::clone(&database.node);
         let reader = database.reader();
         let maintain = database.maintenance();

@@ -43,9 +43,9 @@ impl<A: StoredApp> TestApp<A> {
     /// Creates an empty database at version 0 in `dir`, which must be empty. Call
     /// [`migrate`](Self::migrate) next. `dir` is kept until the test is dropped, so it can be a
     /// `tempfile::TempDir`.
-    pub fn in_dir(dir: impl AsRef<Path> + Send + 'static) -> Self {
+    pub fn in_dir(app: A, dir: impl AsRef<Path> + Send + 'static) -> Self {
         let group = "test".parse().expect("the name is valid");
-        let mut database = StoredDatabase::at(Location::new(dir.as_ref(), group));
+        let mut database = StoredDatabase::at(app, Location::new(dir.as_ref(), group));
         database.open().expect(DATABASE_FAILED);
         database.on_leader_start(START_TIME);
         let id = LogId { term: Term(1), ..LogId::NONE };

@@ -18,7 +18,7 @@ fn large_writes(count: usize) -> Vec<Operation> {
 
 #[test]
 fn transaction_that_writes_too_much_fails_alone() {
-    let mut shard = jraft_db::test_app::<Shard>();
+    let mut shard = jraft_db::test_app(Shard);
     for count in [MAX_WRITTEN_BYTES / MAX_VALUE_BYTES + 1, 9] {
         let transaction = Write::Transaction(Vec::new(), large_writes(count));
         let replies = apply(&mut shard, vec![write("set small v"), transaction]);
@@ -29,7 +29,7 @@ fn transaction_that_writes_too_much_fails_alone() {
 
 #[test]
 fn largest_writes_fit_into_one_log_entry() {
-    let mut shard = jraft_db::test_app::<Shard>();
+    let mut shard = jraft_db::test_app(Shard);
     let mut operations = large_writes(MAX_WRITTEN_BYTES / MAX_VALUE_BYTES);
     operations.push(Operation::Constant(Reply::Bulk(vec![0; MAX_MESSAGE_BYTES].into())));
     let replies = apply(&mut shard, vec![Write::Transaction(Vec::new(), operations)]);

@@ -24,7 +24,7 @@ impl Replica {
         let builder = RaftGroupService::builder("shard", address).initial_conf(members);
         let builder = builder.runtime(runtime).in_memory().database_dir(dir.path());
         let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
-        let service = builder.start_stored::<Shard>().await.unwrap();
+        let service = builder.start_stored(Shard).await.unwrap();
         let replica = service.handle().clone();
         let answer = move |query| {
             let answer = Shard::query(replica.clone(), query);

@@ -32,7 +32,7 @@ pub(crate) async fn run<S: Table>(
     let mut groups = Vec::new();
     for number in 0..count {
         let builder = args.builder(&format!("store-{number}"), runtime)?;
-        let service = builder.start_stored::<Values<S>>().await?;
+        let service = builder.start_stored(Values::<S>::default()).await?;
         groups.push(Group { service, acknowledged: AtomicU64::new(0) });
     }
     tokio::select! {

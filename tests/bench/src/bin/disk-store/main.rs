@@ -92,7 +92,7 @@ async fn run<S: Table>(args: Arguments) -> Result<ExitCode, Box<dyn Error>> {
         groups::run::<S>(&args, count, &runtime).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    let service = args.builder("store", &runtime)?.start_stored::<Values<S>>().await?;
+    let service = args.builder("store", &runtime)?.start_stored(Values::<S>::default()).await?;
     writeln!(io::stdout(), "{{}}")?;
     for line in io::stdin().lines() {
         let result = respond(serde_json::from_str(&line?)?, service.handle()).await;

@@ -12,6 +12,12 @@ const VALUE_BYTES: usize = 1024;
 
 pub(crate) struct Values<S>(PhantomData<S>);
 
+impl<S> Default for Values<S> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
 pub(crate) type Handle<S> = StoredHandle<Values<S>>;
 
 impl<S: Table> StoredApp for Values<S> {
@@ -19,11 +25,11 @@ impl<S: Table> StoredApp for Values<S> {
     type Command = (u64, Bytes);
     type Reply = ();
 
-    fn migrate(db: &S::Transaction, _version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &S::Transaction, _version: u32) -> Result<(), ApplyError> {
         S::create(db)
     }
 
-    fn apply(db: &S::Transaction, _: &ApplyContext, row: (u64, Bytes)) -> Result<(), ApplyError> {
+    fn apply(&self, db: &S::Transaction, _: &ApplyContext, row: (u64, Bytes)) -> Result<(), ApplyError> {
         S::put(db, row.0, &row.1)
     }
 }

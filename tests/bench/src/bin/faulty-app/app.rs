@@ -29,6 +29,12 @@ pub(crate) const MIGRATION_MESSAGE: &str = "this migration is broken";
 
 pub(crate) struct Deposits<S, const RELEASE: u8>(PhantomData<S>);
 
+impl<S, const RELEASE: u8> Default for Deposits<S, RELEASE> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
 /// The reply to a deposit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Receipt {
@@ -66,7 +72,7 @@ impl<S: Database, const RELEASE: u8> StoredApp for Deposits<S, RELEASE> {
 
     const VERSION: u32 = if RELEASE < WITH_BROKEN_MIGRATION { 1 } else { 2 };
 
-    fn migrate(db: &S::Transaction, version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &S::Transaction, version: u32) -> Result<(), ApplyError> {
         if version == 1 {
             S::create(db)?;
             return S::create_extras(db);
@@ -80,7 +86,7 @@ impl<S: Database, const RELEASE: u8> StoredApp for Deposits<S, RELEASE> {
         Ok(())
     }
 
-    fn apply(db: &S::Transaction, _: &ApplyContext, amount: u64) -> Result<Receipt, ApplyError> {
+    fn apply(&self, db: &S::Transaction, _: &ApplyContext, amount: u64) -> Result<Receipt, ApplyError> {
         let nonce = fastrand::u64(..) ^ SystemTime::UNIX_EPOCH.elapsed()?.as_nanos() as u64;
         let mut totals = Totals::decode(S::last_in(db)?)?;
         totals.add(amount, nonce);

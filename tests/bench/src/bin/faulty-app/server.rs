@@ -87,7 +87,7 @@ async fn serve<S: Database, const RELEASE: u8>(args: &Arguments) -> Result {
         .initial_conf(args.peers.clone())
         .data_dir(&args.dir)
         .options(options);
-    let service = builder.start_stored::<Deposits<S, RELEASE>>().await?;
+    let service = builder.start_stored(Deposits::<S, RELEASE>::default()).await?;
     let handle = service.handle().clone();
     let answer = move |()| member_state::<S, RELEASE>(handle.clone());
     service.serve_async::<DepositApi, _>(|_, _| true, answer)?;

@@ -95,16 +95,22 @@ impl Api for ValuesApi {
 
 pub(crate) struct Values<S>(PhantomData<S>);
 
+impl<S> Default for Values<S> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
 impl<S: Scan> StoredApp for Values<S> {
     type Store = S;
     type Command = Command;
     type Reply = usize;
 
-    fn migrate(db: &S::Transaction, _version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &S::Transaction, _version: u32) -> Result<(), ApplyError> {
         S::create(db)
     }
 
-    fn apply(db: &S::Transaction, _: &ApplyContext, command: Command) -> Result<usize, ApplyError> {
+    fn apply(&self, db: &S::Transaction, _: &ApplyContext, command: Command) -> Result<usize, ApplyError> {
         match command {
             Command::Put(key, value) => S::put(db, key, &value).map(|()| 1),
             Command::Prune { keep } => {

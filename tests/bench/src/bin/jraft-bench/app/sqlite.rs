@@ -12,11 +12,11 @@ impl StoredApp for Additions {
     type Command = u64;
     type Reply = u64;
 
-    fn migrate(db: &Transaction, _version: u32) -> Result<(), ApplyError> {
+    fn migrate(&self, db: &Transaction, _version: u32) -> Result<(), ApplyError> {
         Ok(db.execute_batch("CREATE TABLE additions(id INTEGER PRIMARY KEY, amount INT)")?)
     }
 
-    fn apply(db: &Transaction, _: &ApplyContext, amount: u64) -> Result<u64, ApplyError> {
+    fn apply(&self, db: &Transaction, _: &ApplyContext, amount: u64) -> Result<u64, ApplyError> {
         Ok(db.execute("INSERT INTO additions(amount) VALUES(?1)", [amount.cast_signed()])? as u64)
     }
 }

@@ -242,7 +242,7 @@ async fn start_in_memory(builder: RaftGroupBuilder) -> Result<(Target, Box<dyn A
 
 #[cfg(feature = "sqlite")]
 async fn start_on_sqlite(builder: RaftGroupBuilder) -> Result<(Target, Box<dyn Any>)> {
-    let service = builder.start_stored::<sqlite::Additions>().await?;
+    let service = builder.start_stored(sqlite::Additions).await?;
     service.serve::<Counter>(|_, _| true, |db, ()| sqlite::sum(db))?;
     Ok((Target::Sqlite(service.handle().clone()), Box::new(service)))
 }
