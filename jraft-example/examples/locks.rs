@@ -21,6 +21,9 @@
 //! expired. Clients therefore send the lock's token to the protected resource, which rejects any
 //! token lower than the highest it has seen.
 //!
+//! **Outages.** Nobody can renew a lock while the group has no leader. A new leader therefore
+//! starts the time of every lock again, as etcd does for its leases.
+//!
 //! **Retries.** A client that gets no response retries with the same `Idempotency-Key` header, a
 //! version 7 UUID. The request is applied at most once.
 #![allow(
@@ -48,6 +51,8 @@ static SHUTDOWN: SetOnce<()> = SetOnce::const_new();
 #[derive(Default, Serialize, Deserialize)]
 struct Locks {
     now: GroupTime,
+    /// The term of the last entry. It changes with the leader.
+    term: u64,
     /// The fencing token of the command being applied. It grows with every command, even across a
     /// restore from a backup.
     token: u64,
@@ -58,6 +63,7 @@ struct Locks {
 struct Lock {
     owner: String,
     token: u64,
+    ttl: Duration,
     expires_at: GroupTime,
 }
 
@@ -83,10 +89,12 @@ impl App for Locks {
     fn apply(&mut self, command: Command) -> Option<Lock> {
         match command {
             Command::Acquire { name, owner, ttl } => {
-                let new = Lock { owner: owner.clone(), token: self.token, expires_at: self.now };
+                let expires_at = self.now + ttl;
+                let new = Lock { owner: owner.clone(), token: self.token, ttl, expires_at };
                 let lock = self.held.entry(name).or_insert(new);
                 if lock.owner == owner {
-                    lock.expires_at = self.now + ttl;
+                    lock.ttl = ttl;
+                    lock.expires_at = expires_at;
                 }
                 Some(lock.clone())
             }
@@ -103,6 +111,10 @@ impl App for Locks {
     fn on_time(&mut self, context: &ApplyContext) {
         self.now = context.time;
         self.token = context.id.fencing_token();
+        if self.term != context.id.term.0 {
+            self.term = context.id.term.0;
+            self.held.values_mut().for_each(|lock| lock.expires_at = context.time + lock.ttl);
+        }
         self.held.retain(|_, lock| lock.expires_at > context.time);
     }
 
@@ -213,6 +225,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 mod tests {
     // In your own project, add `jraft-sim` to `[dev-dependencies]`. In this repository, the
     // `jraft-tests` crate compiles and runs these tests.
+    use jraft_core::{LogId, LogIndex, Term};
     use jraft_sim::{Sim, SimRng};
 
     use super::*;
@@ -234,6 +247,23 @@ mod tests {
             .always("no token exceeds the current one", |locks| {
                 locks.held.values().all(|lock| lock.token <= locks.token)
             })
+    }
+
+    #[test]
+    fn lock_outlasts_an_outage_by_its_whole_duration() {
+        let mut locks = Locks::default();
+        let at = |term, seconds: u64| {
+            let id = LogId::new(LogIndex(seconds), Term(term));
+            ApplyContext::new(id, GroupTime(seconds * 1000), 1)
+        };
+        locks.on_time(&at(1, 100));
+        let ttl = Duration::from_secs(10);
+        locks.apply(Command::Acquire { name: "printer".into(), owner: "alice".into(), ttl });
+
+        for (seconds, is_held) in [(112, true), (121, true), (122, false)] {
+            locks.on_time(&at(2, seconds));
+            assert_eq!(locks.held.contains_key("printer"), is_held, "after {seconds} s");
+        }
     }
 
     /// Four seeds take about a second, which is fast enough to run after every code change.

@@ -51,7 +51,12 @@ impl StoredApp for Notes {
     type Command = (u32, String);
     type Reply = ();
 
-    fn apply(&self, db: &Transaction, _: &ApplyContext, note: (u32, String)) -> Result<(), ApplyError> {
+    fn apply(
+        &self,
+        db: &Transaction,
+        _: &ApplyContext,
+        note: (u32, String),
+    ) -> Result<(), ApplyError> {
         let (number, text) = note;
         db.put(number, text.as_bytes());
         Ok(())

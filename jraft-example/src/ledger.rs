@@ -55,7 +55,12 @@ impl<S: Table> StoredApp for Ledger<S> {
         S::create(db)
     }
 
-    fn apply(&self, db: &S::Transaction, _: &ApplyContext, add: Add) -> Result<Option<i64>, ApplyError> {
+    fn apply(
+        &self,
+        db: &S::Transaction,
+        _: &ApplyContext,
+        add: Add,
+    ) -> Result<Option<i64>, ApplyError> {
         let (count, value) = decode(S::last_in(db)?)?;
         let Some(sum) = value.checked_add(add.delta) else { return Ok(None) };
         S::put(db, count + 1, &sum.to_be_bytes())?;

@@ -4,7 +4,7 @@
 Starts three members. Each round makes one or two wall clocks wrong by up to a year, and then
 restarts the members one by one, waiting for /readyz. Meanwhile, clients compete for a 5 s lock.
 Passes if the lock is never granted again within 4.9 s of the previous holder's request, and always
-within 10 s of the previous grant.
+within 10 s of the previous grant or the last stop of a member. A new leader extends the lock.
 
 Uses loopback only, and needs libfaketime but not root. Build the example first:
 cargo build --release -p jraft-example --example locks
@@ -122,7 +122,7 @@ def compete(group, grants, done):
             requested_at = None
 
 
-def run_round(group, rng, number):
+def run_round(group, rng, number, stop_times):
     # The first four rounds use the extremes: one or two clocks, a year ahead or behind.
     sign = 1 if number % 2 else -1
     size = YEAR if number < 4 else rng.choice([60, 3600, 24 * 3600, rng.randrange(YEAR)])
@@ -136,6 +136,7 @@ def run_round(group, rng, number):
     time.sleep(2)  # libfaketime caches the skew for 1 s
     for member in rng.sample(MEMBERS, len(MEMBERS)):
         group.processes.stop(member, how=rng.choice([signal.SIGTERM, signal.SIGKILL]))
+        stop_times.append(time.monotonic())
         time.sleep(rng.choice([0, 1, 6]))
         group.start(member)
         group.wait_until_ready(member)
@@ -144,7 +145,8 @@ def run_round(group, rng, number):
 
 
 def run(group, args):
-    """Returns the grants."""
+    """Returns the grants, and the times at which members were stopped."""
+    stop_times = []
     rng, grants, done = random.Random(args.seed), [], threading.Event()
     for member in MEMBERS:
         group.set_skew(member, 0)
@@ -154,11 +156,11 @@ def run(group, args):
     threading.Thread(target=compete, args=(group, grants, done), daemon=True).start()
     wait_until(lambda: grants, "the lock is granted")
     for number in range(args.rounds):
-        run_round(group, rng, number)
+        run_round(group, rng, number, stop_times)
     count = len(grants)
     wait_until(lambda: len(grants) > count, "the last lock has expired")
     done.set()
-    return grants
+    return grants, stop_times
 
 
 def main():
@@ -167,14 +169,15 @@ def main():
     with tempfile.TemporaryDirectory() as directory:
         group = Group(args, pathlib.Path(directory))
         with group.processes:
-            grants = run(group, args)
+            grants, stop_times = run(group, args)
     pairs = list(zip(grants, grants[1:]))
     shortest = min(granted_at - previous[0] for previous, (_, granted_at) in pairs)
-    longest = max(granted_at - previous[1] for previous, (_, granted_at) in pairs)
+    renewals = stop_times + [granted_at for _, granted_at in grants]
+    longest = max(granted_at - max(at for at in renewals if at < granted_at) for _, granted_at in grants[1:])
     has_passed = shortest >= MIN_HELD and longest <= MAX_HELD
     print(f"{'PASS' if has_passed else 'FAIL'}: {3 * args.rounds} restarts, {len(grants)} grants; the lock was "
           f"granted again at least {shortest:.3f} s after the previous request, "
-          f"and at most {longest:.3f} s after the previous grant")
+          f"and at most {longest:.3f} s after the previous grant or stop")
     return 0 if has_passed else 1
 
 

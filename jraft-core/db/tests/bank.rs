@@ -37,7 +37,12 @@ impl StoredApp for OldBank {
         Ok(db.execute_batch("CREATE TABLE accounts(id INTEGER PRIMARY KEY, balance INT)")?)
     }
 
-    fn apply(&self, db: &Transaction, _: &ApplyContext, command: OldCommand) -> Result<i64, ApplyError> {
+    fn apply(
+        &self,
+        db: &Transaction,
+        _: &ApplyContext,
+        command: OldCommand,
+    ) -> Result<i64, ApplyError> {
         let OldCommand::Deposit(id) = command;
         let sql = "INSERT INTO accounts(id, balance) VALUES(?1, 1)
                    ON CONFLICT DO UPDATE SET balance = balance + 1";
@@ -81,7 +86,12 @@ impl<const REWARD_VERSION: u32> StoredApp for Bank<REWARD_VERSION> {
         }
     }
 
-    fn convert(&self, db: &Transaction, snapshot: &SnapshotReader, _: u32) -> Result<(), ApplyError> {
+    fn convert(
+        &self,
+        db: &Transaction,
+        snapshot: &SnapshotReader,
+        _: u32,
+    ) -> Result<(), ApplyError> {
         for (id, (balance, points)) in snapshot.app::<InMemory>()?.0 {
             db.execute("INSERT INTO accounts VALUES(?1, ?2, ?3)", (id, balance, points))?;
         }

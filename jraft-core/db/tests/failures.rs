@@ -301,7 +301,12 @@ impl<const V: u32> StoredApp for Sql<V> {
         })?)
     }
 
-    fn apply(&self, db: &Transaction, _: &ApplyContext, command: Statement) -> Result<i64, ApplyError> {
+    fn apply(
+        &self,
+        db: &Transaction,
+        _: &ApplyContext,
+        command: Statement,
+    ) -> Result<i64, ApplyError> {
         match command {
             Statement::Write(sql) => Ok(db.execute(&sql, [])? as i64),
             Statement::Query(sql) => Ok(db.query_row(&sql, [], |row| row.get(0))?),

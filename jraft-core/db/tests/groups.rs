@@ -37,7 +37,12 @@ impl<F: Fixture> StoredApp for Text<F> {
     type Command = String;
     type Reply = u64;
 
-    fn apply(&self, db: &TransactionOf<Self>, at: &ApplyContext, text: String) -> Result<u64, ApplyError> {
+    fn apply(
+        &self,
+        db: &TransactionOf<Self>,
+        at: &ApplyContext,
+        text: String,
+    ) -> Result<u64, ApplyError> {
         F::put(db, 0, &text);
         Ok(at.id.index.0)
     }

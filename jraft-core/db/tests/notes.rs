@@ -284,7 +284,12 @@ impl<S: Table, const V: u32, const RELEASE: u8> StoredApp for Notes<S, V, RELEAS
         if matches!(command, Command::NeedsVersion2) { 2 } else { 1 }
     }
 
-    fn apply(&self, db: &S::Transaction, at: &ApplyContext, command: Command) -> Result<u64, ApplyError> {
+    fn apply(
+        &self,
+        db: &S::Transaction,
+        at: &ApplyContext,
+        command: Command,
+    ) -> Result<u64, ApplyError> {
         match command {
             Command::Add(key) => {
                 let exists = S::get(db, &key)?.is_some();
@@ -329,7 +334,12 @@ impl<S: Table, const V: u32, const RELEASE: u8> StoredApp for Notes<S, V, RELEAS
         }
     }
 
-    fn convert(&self, db: &S::Transaction, snapshot: &SnapshotReader, _: u32) -> Result<(), ApplyError> {
+    fn convert(
+        &self,
+        db: &S::Transaction,
+        snapshot: &SnapshotReader,
+        _: u32,
+    ) -> Result<(), ApplyError> {
         for (key, value) in snapshot.app::<NotesInMemory>()?.0 {
             S::put(db, &key, &value)?;
         }

@@ -106,7 +106,12 @@ impl<S: Accounts, const VERSION: u32, const HAS_BUG: bool> StoredApp
         if HAS_BUG { Err("a bug".into()) } else { Ok(()) }
     }
 
-    fn apply(&self, db: &S::Transaction, _: &ApplyContext, transfer: Transfer) -> Result<i64, ApplyError> {
+    fn apply(
+        &self,
+        db: &S::Transaction,
+        _: &ApplyContext,
+        transfer: Transfer,
+    ) -> Result<i64, ApplyError> {
         // The simulator forbids this in an `App`.
         hint::black_box(Instant::now());
         let [from, to, amount, ..] = RandomState::new().hash_one(0).to_le_bytes();
@@ -156,13 +161,30 @@ fn errors_and_panics_on_rows_fail_only_their_call() {
 }
 
 fn check_upgrades<S: Accounts>() {
-    let fix = Sim::stored_upgrade(Transfers::<S, 1, true>::default(), transfer, Transfers::<S>::default(), transfer);
+    let fix = Sim::stored_upgrade(
+        Transfers::<S, 1, true>::default(),
+        transfer,
+        Transfers::<S>::default(),
+        transfer,
+    );
     balanced::<S>(fix).seeds(1..3).run();
 
-    let failing = Sim::stored_upgrade(Transfers::<S>::default(), transfer, Transfers::<S, 2, true>::default(), transfer);
+    let failing = Sim::stored_upgrade(
+        Transfers::<S>::default(),
+        transfer,
+        Transfers::<S, 2, true>::default(),
+        transfer,
+    );
     balanced::<S>(failing).seeds(1..3).run();
 
-    let upgrade = || Sim::stored_upgrade(Transfers::<S>::default(), transfer, Transfers::<S, 2>::default(), transfer);
+    let upgrade = || {
+        Sim::stored_upgrade(
+            Transfers::<S>::default(),
+            transfer,
+            Transfers::<S, 2>::default(),
+            transfer,
+        )
+    };
     upgrade().always("migrated once", |db| matches!(S::sum(db), 0 | 1)).seeds(1..3).run();
     let violation = failure(balanced::<S>(upgrade()));
     assert_contains(&violation, "balanced: invariant violated");
@@ -195,7 +217,12 @@ impl StoredApp for Timers {
     type Command = u64;
     type Reply = usize;
 
-    fn apply(&self, db: &rows::Transaction, context: &ApplyContext, ms: u64) -> Result<usize, ApplyError> {
+    fn apply(
+        &self,
+        db: &rows::Transaction,
+        context: &ApplyContext,
+        ms: u64,
+    ) -> Result<usize, ApplyError> {
         db.put((context.time.0 + ms).to_be_bytes(), "");
         Ok(db.prefix([]).count())
     }
@@ -205,7 +232,11 @@ impl StoredApp for Timers {
         Ok(())
     }
 
-    fn wake_at(&self, db: &rows::Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
+    fn wake_at(
+        &self,
+        db: &rows::Transaction,
+        _version: u32,
+    ) -> Result<Option<GroupTime>, ApplyError> {
         let Some((key, _)) = db.prefix([]).next().transpose()? else { return Ok(None) };
         Ok(Some(GroupTime(u64::from_be_bytes(key[..].try_into()?))))
     }
@@ -229,7 +260,12 @@ impl StoredApp for Buggy {
         Ok(db.execute_batch("CREATE TABLE ids(id UNIQUE)")?)
     }
 
-    fn apply(&self, db: &sqlite::Transaction, _: &ApplyContext, ids: Vec<u32>) -> Result<(), ApplyError> {
+    fn apply(
+        &self,
+        db: &sqlite::Transaction,
+        _: &ApplyContext,
+        ids: Vec<u32>,
+    ) -> Result<(), ApplyError> {
         for id in ids.into_iter().zip(0..).collect::<HashMap<_, _>>().keys() {
             db.execute("INSERT INTO ids VALUES(?1)", [id])?;
         }

@@ -434,7 +434,12 @@ impl StoredApp for Notes {
         *version
     }
 
-    fn apply(&self, db: &Transaction, _: &ApplyContext, (_, sql): Script) -> Result<(), ApplyError> {
+    fn apply(
+        &self,
+        db: &Transaction,
+        _: &ApplyContext,
+        (_, sql): Script,
+    ) -> Result<(), ApplyError> {
         Ok(db.execute_batch(&sql)?)
     }
 }

@@ -90,7 +90,12 @@ impl StoredApp for Program {
         *version
     }
 
-    fn apply(&self, db: &Transaction, _: &ApplyContext, (_, sql): Script) -> Result<(), ApplyError> {
+    fn apply(
+        &self,
+        db: &Transaction,
+        _: &ApplyContext,
+        (_, sql): Script,
+    ) -> Result<(), ApplyError> {
         Ok(db.execute_batch(&sql)?)
     }
 }

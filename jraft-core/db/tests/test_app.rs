@@ -35,7 +35,12 @@ impl StoredApp for Names {
         Ok(())
     }
 
-    fn apply(&self, db: &Transaction, context: &ApplyContext, name: String) -> Result<usize, ApplyError> {
+    fn apply(
+        &self,
+        db: &Transaction,
+        context: &ApplyContext,
+        name: String,
+    ) -> Result<usize, ApplyError> {
         let key = if context.version >= 2 { name.to_ascii_uppercase() } else { name.clone() };
         db.put(key, (context.time + LIFETIME).0.to_be_bytes());
         match name.as_str() {

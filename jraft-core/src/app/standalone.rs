@@ -41,7 +41,11 @@ impl<A: App> StandaloneApp<A> {
 #[cfg(feature = "wal")]
 impl<A: super::StoredApp> StandaloneApp<super::Stored<A>, dyn crate::state_machine::Database> {
     /// Creates a database that gets its store from `open`.
-    pub fn stored(app: std::sync::Arc<A>, location: crate::service::Location, open: OpenStore<A>) -> Self {
+    pub fn stored(
+        app: std::sync::Arc<A>,
+        location: crate::service::Location,
+        open: OpenStore<A>,
+    ) -> Self {
         let machine = StoredDatabase::new(app, location, open);
         Self { reader: machine.reader(), machine: Box::new(machine) }
     }

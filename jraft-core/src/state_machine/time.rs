@@ -22,6 +22,28 @@ use serde::{Deserialize, Serialize};
 )]
 pub struct GroupTime(pub u64);
 
+impl GroupTime {
+    /// Returns the milliseconds since the Unix epoch as a signed number, which is what SQL stores.
+    /// Saturates at `i64::MAX`.
+    ///
+    /// ```
+    /// # use jraft_core::GroupTime;
+    /// let time = GroupTime(1_893_456_000_000);
+    /// assert_eq!(GroupTime::from_millis(time.as_millis()), time);
+    /// assert_eq!(GroupTime(u64::MAX).as_millis(), i64::MAX);
+    /// assert_eq!(GroupTime::from_millis(-1), GroupTime(0));
+    /// ```
+    pub fn as_millis(self) -> i64 {
+        i64::try_from(self.0).unwrap_or(i64::MAX)
+    }
+
+    /// Returns the time that [`as_millis`](Self::as_millis) has converted. A negative number means
+    /// the Unix epoch.
+    pub fn from_millis(millis: i64) -> Self {
+        Self(u64::try_from(millis).unwrap_or(0))
+    }
+}
+
 impl Add<Duration> for GroupTime {
     type Output = Self;
 

@@ -43,7 +43,11 @@ impl StoredApp for Shard {
         Ok(Keyspace::update(db, |keyspace| keyspace.advance_time(context.time.0))?)
     }
 
-    fn wake_at(&self, db: &rows::Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
+    fn wake_at(
+        &self,
+        db: &rows::Transaction,
+        _version: u32,
+    ) -> Result<Option<GroupTime>, ApplyError> {
         // The library wakes less often if the time stays the same, as it would while many keys with
         // one deadline are deleted.
         let Header { time, next_deadline, .. } = Header::read(db)?;

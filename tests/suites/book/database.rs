@@ -35,7 +35,12 @@ impl StoredApp for Shop {
     type Command = String;
     type Reply = Result<(), SoldOut>;
 
-    fn apply(&self, db: &Transaction, _: &ApplyContext, item: String) -> Result<Self::Reply, ApplyError> {
+    fn apply(
+        &self,
+        db: &Transaction,
+        _: &ApplyContext,
+        item: String,
+    ) -> Result<Self::Reply, ApplyError> {
         let result = db.savepoint(|| {
             db.execute("INSERT INTO orders(item) VALUES(?1)", [&item])?;
             db.execute("UPDATE stock SET amount = amount - 1 WHERE item = ?1", [&item])

@@ -48,7 +48,12 @@ impl StoredApp for InRows {
     type Command = i64;
     type Reply = i64;
 
-    fn apply(&self, db: &rows::Transaction, _: &ApplyContext, delta: i64) -> Result<i64, ApplyError> {
+    fn apply(
+        &self,
+        db: &rows::Transaction,
+        _: &ApplyContext,
+        delta: i64,
+    ) -> Result<i64, ApplyError> {
         db.put("sum", (read_row(db) + delta).to_be_bytes());
         Ok(read_row(db))
     }
@@ -75,7 +80,12 @@ impl StoredApp for InSqlite {
         Ok(db.execute_batch("CREATE TABLE sum(n INT); INSERT INTO sum VALUES(0)")?)
     }
 
-    fn apply(&self, db: &sqlite::Transaction, _: &ApplyContext, delta: i64) -> Result<i64, ApplyError> {
+    fn apply(
+        &self,
+        db: &sqlite::Transaction,
+        _: &ApplyContext,
+        delta: i64,
+    ) -> Result<i64, ApplyError> {
         Ok(db.query_row("UPDATE sum SET n = n + ?1 RETURNING n", [delta], |row| row.get(0))?)
     }
 }

@@ -188,8 +188,14 @@ impl<A: StoredApp> StoredDatabase<A> {
         let timeout = timeout_ms.map(Duration::from_millis);
         let store = self.store.as_deref().expect(OPENED_FIRST);
         let backoff = &mut self.wake_at_backoff;
-        let result =
-            evaluation::wake_at(&*self.app, store, self.schema_version, self.time, timeout, backoff);
+        let result = evaluation::wake_at(
+            &*self.app,
+            store,
+            self.schema_version,
+            self.time,
+            timeout,
+            backoff,
+        );
         let result = match result {
             // The next entry causes another attempt.
             Err(error) if can_retry(&error) => return Ok(()),
@@ -293,7 +299,8 @@ pub(super) fn replay_entry<A: StoredApp>(
 impl<A: StoredApp> Database for StoredDatabase<A> {
     fn open(&mut self) -> Result<Position, ApplyError> {
         let name = format!("the database of {:?}", self.location);
-        let store = (self.open)(&self.app, &self.location).map_err(|error| format!("{name}: {error}"))?;
+        let store =
+            (self.open)(&self.app, &self.location).map_err(|error| format!("{name}: {error}"))?;
         self.weak_store.get_or_init(|| Arc::downgrade(&store));
         self.store = Some(store);
         let header = self.read_header().map_err(|error| format!("{name}: {error}"))?;

@@ -114,7 +114,8 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         self.reply_buffer.clear();
         let call = command_call(context, writes);
         let result = record::<A, _>(self.store, &self.transaction, &call, "apply", || {
-            let reply = self.app.apply(&self.transaction, &context.entry, decode_committed(command)?)?;
+            let reply =
+                self.app.apply(&self.transaction, &context.entry, decode_committed(command)?)?;
             Ok(encode_reply(&mut self.reply_buffer, &reply))
         })?;
         let (reply, recording) = match result {

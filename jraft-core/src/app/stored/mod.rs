@@ -130,7 +130,11 @@ pub trait StoredApp: Send + Sync + 'static {
     /// that repeats, the leader skips this function for 10 to 60 seconds at a time.
     ///
     /// If only the command fails, the writes of this call stay.
-    fn on_time(&self, _db: &TransactionOf<Self>, _context: &ApplyContext) -> Result<(), ApplyError> {
+    fn on_time(
+        &self,
+        _db: &TransactionOf<Self>,
+        _context: &ApplyContext,
+    ) -> Result<(), ApplyError> {
         Ok(())
     }
 
@@ -142,7 +146,11 @@ pub trait StoredApp: Send + Sync + 'static {
     /// # Errors
     /// An error or a panic shows in the leader's status. No wake-up happens until a call succeeds.
     /// Like `on_time`, this function is skipped for a while if it keeps exceeding the time limit.
-    fn wake_at(&self, _db: &TransactionOf<Self>, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
+    fn wake_at(
+        &self,
+        _db: &TransactionOf<Self>,
+        _version: u32,
+    ) -> Result<Option<GroupTime>, ApplyError> {
         Ok(None)
     }
 

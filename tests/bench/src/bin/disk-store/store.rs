@@ -29,7 +29,12 @@ impl<S: Table> StoredApp for Values<S> {
         S::create(db)
     }
 
-    fn apply(&self, db: &S::Transaction, _: &ApplyContext, row: (u64, Bytes)) -> Result<(), ApplyError> {
+    fn apply(
+        &self,
+        db: &S::Transaction,
+        _: &ApplyContext,
+        row: (u64, Bytes),
+    ) -> Result<(), ApplyError> {
         S::put(db, row.0, &row.1)
     }
 }

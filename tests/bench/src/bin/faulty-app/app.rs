@@ -86,7 +86,12 @@ impl<S: Database, const RELEASE: u8> StoredApp for Deposits<S, RELEASE> {
         Ok(())
     }
 
-    fn apply(&self, db: &S::Transaction, _: &ApplyContext, amount: u64) -> Result<Receipt, ApplyError> {
+    fn apply(
+        &self,
+        db: &S::Transaction,
+        _: &ApplyContext,
+        amount: u64,
+    ) -> Result<Receipt, ApplyError> {
         let nonce = fastrand::u64(..) ^ SystemTime::UNIX_EPOCH.elapsed()?.as_nanos() as u64;
         let mut totals = Totals::decode(S::last_in(db)?)?;
         totals.add(amount, nonce);

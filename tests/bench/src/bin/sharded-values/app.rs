@@ -110,7 +110,12 @@ impl<S: Scan> StoredApp for Values<S> {
         S::create(db)
     }
 
-    fn apply(&self, db: &S::Transaction, _: &ApplyContext, command: Command) -> Result<usize, ApplyError> {
+    fn apply(
+        &self,
+        db: &S::Transaction,
+        _: &ApplyContext,
+        command: Command,
+    ) -> Result<usize, ApplyError> {
         match command {
             Command::Put(key, value) => S::put(db, key, &value).map(|()| 1),
             Command::Prune { keep } => {
