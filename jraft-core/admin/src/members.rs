@@ -146,6 +146,9 @@ impl Members<'_> {
                 "Nothing was changed: {old} is not a voter, and {new} already is. To remove {new}, \
                  name it first. "
             );
+            if let Some(reason) = self.why_not_replaced(old, new).await {
+                return Err(Failure::invalid(reason).hint(note.trim_end()));
+            }
             let mut output = Output::voters_after_change(members.peers());
             output.hint.get_or_insert_default().insert_str(0, &note);
             return Ok(output);
@@ -173,6 +176,17 @@ impl Members<'_> {
             Ok(voters) => Ok(Output::voters_after_change(&voters)),
             Err(error) => Err(Failure::from(error).hint(format!("Retry `replace {old} {new}`."))),
         }
+    }
+
+    /// Returns what shows that the voter `new` has not taken the place of `old`, if anything does.
+    async fn why_not_replaced(&self, old: &PeerId, new: &PeerId) -> Option<String> {
+        let cli = &self.admin.cli;
+        let old_node = cli.node_report(self.group, old).await;
+        if old_node.is_ok_and(|node| node.status.conf.is_empty()) {
+            return Some(format!("{old} waits to be added, so it has not been replaced"));
+        }
+        let error = cli.leader_known_to(self.group, new).await.err()?;
+        Some(format!("{new} does not follow a leader, so it replaces no voter: {error}"))
     }
 
     /// Fails during a joint configuration, in which the leader already lists the new voters

@@ -16,8 +16,7 @@ use crate::cluster_status;
 use crate::output::{Failure, Output, align, count_of, join, or_dash};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const INCOMPLETE: &str =
-    "Incomplete. A process in PEERS has not listed its groups. The others report:";
+const INCOMPLETE_REASON: &str = "A process in PEERS has not listed its groups. The others report:";
 
 impl Admin {
     /// Returns the first status that is healthy and shows no upgrade in progress, or the last one
@@ -86,7 +85,9 @@ impl Admin {
         }
         let mut output = self.add_coverage(output, &inventory, &[]);
         if health.is_healthy() && output.exit_code != 0 {
-            output.text = format!("{INCOMPLETE}\n\n{}", output.text);
+            output.text = format!("Incomplete. {INCOMPLETE_REASON}\n\n{}", output.text);
+            output.json["verdict"] = json!("incomplete");
+            output.json["summary"] = json!(format!("{INCOMPLETE_REASON} {}", health.summary));
         }
         Ok(output.fail_if(!health.is_healthy()))
     }

@@ -343,6 +343,8 @@ fn commands_fail_if_a_process_may_host_further_groups() {
     }
     let (_, status) = admin(&format!("{a},{down} status"));
     assert!(status.starts_with("Incomplete."), "{status}");
+    let (_, json) = admin(&format!("{a},{down} status --json"));
+    assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["verdict"], "incomplete");
     let dir = tempfile::tempdir().unwrap();
     let backup = format!("{a},{down} backup {}", dir.path().display());
     assert_prints(&backup, 1, &format!("not covered: any group that only {down} hosts"));

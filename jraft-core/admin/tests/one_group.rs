@@ -87,6 +87,8 @@ fn commands_change_members_and_leadership() {
     let service = start_new_node(cluster.world(), &new, &dir);
     let (exit, out, _) = Admin { peers: new.clone() }.run(&["reset-peers", &new, "--yes"]);
     assert!(exit == 1 && out.contains("no surviving voter has data"), "{out}");
+    let (exit, _, err) = admin.run(&["replace", &new, &peers[0]]);
+    assert!(exit == 1 && err.contains("name it first"), "the arguments are swapped: {err}");
     assert_eq!(admin.run_ok(&["add-learner", &new]), [&new[..]]);
     cluster
         .world()
