@@ -67,6 +67,9 @@ pub trait RaftGroupBuilderExt: Sized {
     fn pause_timers(self) -> Self;
 
     #[cfg(feature = "wal")]
+    fn recover_once_from(self, snapshot: std::path::PathBuf) -> Self;
+
+    #[cfg(feature = "wal")]
     fn recover_database_from<R: std::io::Read + Send + 'static>(
         self,
         open: impl Future<Output = std::io::Result<R>> + Send + 'static,
@@ -76,6 +79,11 @@ pub trait RaftGroupBuilderExt: Sized {
 impl RaftGroupBuilderExt for RaftGroupBuilder {
     fn pause_timers(self) -> Self {
         Self::pause_timers(self)
+    }
+
+    #[cfg(feature = "wal")]
+    fn recover_once_from(self, snapshot: std::path::PathBuf) -> Self {
+        Self::recover_once_from(self, snapshot)
     }
 
     #[cfg(feature = "wal")]

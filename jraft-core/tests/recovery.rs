@@ -87,12 +87,13 @@ fn bootstrap_with_snapshot() {
         lost_member.shutdown().await.unwrap();
 
         let backup = only_snapshot(&dir("old"));
-        // In the second round, the members restart with their data, and must ignore the backup.
+        // In the second round, the members restart with their data, and without the backup.
         for round in 0..2 {
             let mut services = Vec::new();
             for name in PEERS {
                 let conf = PEERS.join(",");
-                services.push(start(&net, name, &conf, &dir(name), Some(&backup)).await);
+                let backup = (round == 0).then_some(&*backup);
+                services.push(start(&net, name, &conf, &dir(name), backup).await);
             }
             let expected = 42 + round;
             assert_eq!(services[1].handle().read(|sum| sum.0).await.unwrap(), expected);
@@ -156,7 +157,8 @@ fn stale_backup_does_not_override_surviving_member() {
         let start_all = async || {
             let mut services = Vec::new();
             for name in PEERS {
-                services.push(start(&net, name, &conf, &dir(name), Some(&backup)).await);
+                let backup = (!dir(name).exists()).then_some(&*backup);
+                services.push(start(&net, name, &conf, &dir(name), backup).await);
             }
             services
         };

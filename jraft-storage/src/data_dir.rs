@@ -279,6 +279,6 @@ impl DataDir {
 #[cfg(test)]
 mod corruption_tests;
 mod open;
-mod recover;
+pub(crate) mod recover;
 #[cfg(test)]
 mod tests;

@@ -56,6 +56,7 @@ mod testing;
 
 #[doc(hidden)]
 pub use data_dir::MACHINE_FILE;
+pub use data_dir::recover::Restore;
 pub use data_dir::{DataDir, DataDirEngine};
 pub use database_dir::DatabaseDir;
 pub use disk::{Disk, DiskFile, DiskLock, RealDisk};

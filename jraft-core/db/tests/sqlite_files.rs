@@ -479,7 +479,7 @@ fn group_from_file_serves_only_newest_schema() {
 }
 
 #[test]
-fn second_import_is_refused_unless_it_is_the_same() {
+fn second_import_is_refused() {
     let [first, second] = ["", "; CREATE TABLE more(a)"].map(|more| {
         let paths = Paths::with_source(&format!("{NOTES}{more}"));
         file_to_backup(&paths.source, &paths.backup, 2, &options()).unwrap();
@@ -488,8 +488,9 @@ fn second_import_is_refused_unless_it_is_the_same() {
     let dir = tempdir().unwrap();
     let start = |backup: &Path| block_on(single(&dir).recover_from(backup).start_stored(Notes));
     assert_contains(start(&first.source).unwrap_err(), "sqlite-to-backup");
-    for _ in 0..2 {
-        block_on(start(&first.backup).unwrap().shutdown()).unwrap();
-    }
+    let service = start(&first.backup).unwrap();
+    block_on(service.handle().read(|_| ())).unwrap();
+    block_on(service.shutdown()).unwrap();
+    assert_contains(start(&first.backup).unwrap_err(), "nothing was restored");
     assert_contains(start(&second.backup).unwrap_err(), "not from this backup");
 }

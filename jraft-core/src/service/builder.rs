@@ -94,6 +94,8 @@ pub struct RaftGroupBuilder {
     #[cfg(feature = "wal")]
     recover_from: Option<std::path::PathBuf>,
     #[cfg(feature = "wal")]
+    may_be_restored: bool,
+    #[cfg(feature = "wal")]
     database_dir: Option<std::path::PathBuf>,
     hooks: Hooks,
     is_in_memory: bool,
@@ -120,6 +122,8 @@ impl RaftGroupBuilder {
             data_dir: None,
             #[cfg(feature = "wal")]
             recover_from: None,
+            #[cfg(feature = "wal")]
+            may_be_restored: false,
             #[cfg(feature = "wal")]
             database_dir: None,
             hooks: Hooks::default(),
@@ -206,13 +210,21 @@ impl RaftGroupBuilder {
     /// after an earlier recovery. [`NodeStatus::no_leader`](crate::status::NodeStatus::no_leader)
     /// then gives the reason and the remedy.
     ///
-    /// Remove this call once the new group has started. If left in, it normally has no effect, but
-    /// a member that has lost its disk would start from the outdated snapshot. The start fails if
-    /// the directory holds data of this group that was not restored from this snapshot.
+    /// Remove this call once the new group has started. From then on, the start fails with an error
+    /// that says that nothing was restored, so a successful start always means that the member has
+    /// the state of the backup. It also fails if the directory holds other data of this group.
     #[cfg(feature = "wal")]
     pub fn recover_from(mut self, snapshot: impl Into<std::path::PathBuf>) -> Self {
         self.recover_from = Some(snapshot.into());
         self
+    }
+
+    /// Like [`recover_from`](Self::recover_from), but also starts a group that has continued since
+    /// it was restored from `snapshot`. For a caller that cannot record when the restore ends.
+    #[cfg(feature = "wal")]
+    pub(crate) fn recover_once_from(mut self, snapshot: std::path::PathBuf) -> Self {
+        self.may_be_restored = true;
+        self.recover_from(snapshot)
     }
 
     /// Supplies the [database file](crate::internal::DATABASE_FILE) for
@@ -463,6 +475,7 @@ impl RaftGroupBuilder {
             data_dir: self.data_dir.map(|path| super::storages::DataDirPlan {
                 path: super::runtime::directories::DirPath::new(path),
                 recover_from: self.recover_from,
+                may_be_restored: self.may_be_restored,
                 has_store: self.hooks.on_open.is_some(),
             }),
             hooks: self.hooks,

@@ -1,13 +1,13 @@
 //! Selects a node's log and snapshot storage.
 
 #[cfg(feature = "wal")]
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use jraft_spi::snapshot::SnapshotStorage;
 #[cfg(feature = "wal")]
 use jraft_spi::{Configuration, GroupId, NodeId, NodeOptions, env::Env, storage::StorageError};
 #[cfg(feature = "wal")]
-use jraft_storage::FileSnapshotStorage;
+use jraft_storage::{FileSnapshotStorage, Restore};
 
 use super::engine::SharedLogEngine;
 #[cfg(feature = "wal")]
@@ -45,6 +45,8 @@ pub(super) struct DataDirPlan {
     pub(super) path: DirPath,
     /// A copied snapshot from which the group is initialized if it is new.
     pub(super) recover_from: Option<PathBuf>,
+    /// Whether the group may have continued since it was restored from that snapshot.
+    pub(super) may_be_restored: bool,
     /// Whether the node has a store, which imports its data directly from that snapshot.
     pub(super) has_store: bool,
 }
@@ -55,7 +57,7 @@ impl Storages {
     /// a snapshot if that is requested.
     pub(super) async fn fill_from_directory(
         &mut self,
-        DataDirPlan { path, recover_from, has_store }: DataDirPlan,
+        DataDirPlan { path, recover_from, may_be_restored, has_store }: DataDirPlan,
         id: &NodeId,
         members: &Configuration,
         options: &NodeOptions,
@@ -86,7 +88,10 @@ impl Storages {
                 self.restored_export = Some(backup_dir::open_export(runtime.disk(), &backup));
             }
             let omitted = has_store.then_some(crate::state_machine::DATABASE_FILE);
-            let recover = move || dir.recover(&group, &members, &backup, omitted);
+            let recover = move || match dir.recover(&group, &members, &backup, omitted)? {
+                Restore::Skipped if !may_be_restored => Err(nothing_restored(&group, &backup)),
+                Restore::Skipped | Restore::AtBackup => Ok(()),
+            };
             if let Err(error) = run_blocking(env, "recover", recover).await {
                 engine.release().await;
                 return Err(error.into());
@@ -95,6 +100,16 @@ impl Storages {
         self.engine = Some(engine);
         Ok(())
     }
+}
+
+#[cfg(feature = "wal")]
+fn nothing_restored(group: &GroupId, backup: &Path) -> StorageError {
+    StorageError::Other(format!(
+        "nothing was restored from {}, because the data directory already has group {group}. To \
+         continue with that data, start the node without `recover_from`. To discard it, use an \
+         empty data directory on every member",
+        backup.display()
+    ))
 }
 
 #[cfg(feature = "wal")]

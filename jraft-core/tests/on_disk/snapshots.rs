@@ -69,18 +69,18 @@ fn backup_restores_group_but_checkpoint_does_not() {
         let result = cluster.try_start(A, cluster.builder(A).recover_from(&backup)).await;
         assert!(result.as_ref().unwrap_err().contains("Nothing was deleted"), "{result:?}");
         assert_eq!(cluster.machine(A).rows().sum, 7);
-        // The second start must not restore the backup again.
-        for sum in [5, 6] {
-            for i in ALL {
-                if cluster.machine(i).rows().sum == 7 {
-                    cluster.machine(i).set_rows(Rows::default());
-                }
-                cluster.try_start(i, cluster.builder(i).recover_from(&backup)).await.unwrap();
-            }
-            cluster.assert_sum(sum).await;
-            cluster.add(A, i64::from(sum == 5)).await;
-            cluster.stop(&ALL).await;
+        for i in ALL {
+            cluster.machine(i).set_rows(Rows::default());
+            cluster.try_start(i, cluster.builder(i).recover_from(&backup)).await.unwrap();
         }
+        cluster.assert_sum(5).await;
+        cluster.add(A, 1).await;
+        cluster.stop(&ALL).await;
+
+        let result = cluster.try_start(A, cluster.builder(A).recover_from(&backup)).await;
+        assert!(result.as_ref().unwrap_err().contains("nothing was restored"), "{result:?}");
+        cluster.start(&ALL).await;
+        cluster.assert_sum(6).await;
     });
 }
 

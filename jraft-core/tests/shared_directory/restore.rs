@@ -49,7 +49,7 @@ fn one_group_is_restored_while_another_runs() {
         assert_eq!((add(&restored, 1).await, add(&other, 2).await), (6, 102));
         assert!(restore(&host, "g", BACKUP).await.is_err(), "a running group must not be restored");
         restored.shutdown().await.unwrap();
-        assert_eq!(add(&restore(&host, "g", "/deleted").await.unwrap(), 1).await, 7);
+        assert_eq!(add(&host.start("g").await, 1).await, 7);
 
         let builder = host.builder("custom").recover_from(BACKUP);
         let builder = builder.log_engine(&SharedLogEngine::new(MemoryLogEngine::new()));
@@ -93,7 +93,7 @@ fn group_with_entries_is_restored_only_after_it_is_destroyed() {
 }
 
 #[test]
-fn backup_is_ignored_only_by_group_that_was_restored_from_it() {
+fn start_fails_unless_it_restores_the_backup() {
     in_virtual_time(async {
         let host = Host::alone(SimDisk::new(1));
         let assert_rejected = async |backup| {
@@ -111,12 +111,15 @@ fn backup_is_ignored_only_by_group_that_was_restored_from_it() {
         assert_rejected("/typo").await;
 
         host.runtime.destroy_stored_group(DIR, &"g".parse().unwrap()).await.unwrap();
-        for total in [11, 12] {
-            let service = restore(&host, "g", "/tuesday").await.unwrap();
-            assert_eq!(add(&service, 1).await, total);
-            service.shutdown().await.unwrap();
-            assert_rejected("/monday").await;
+        let service = restore(&host, "g", "/tuesday").await.unwrap();
+        assert_eq!(add(&service, 1).await, 11);
+        service.shutdown().await.unwrap();
+        assert_rejected("/monday").await;
+        for backup in ["/tuesday", "/typo"] {
+            let error = restore(&host, "g", backup).await.unwrap_err().to_string();
+            assert!(error.starts_with(&format!("nothing was restored from {backup}")), "{error}");
         }
+        assert_eq!(add(&host.start("g").await, 1).await, 12);
     });
 }
 

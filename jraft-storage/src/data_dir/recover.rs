@@ -20,6 +20,16 @@ use crate::wal::Wal;
 const NOT_EMPTY_ADVICE: &str = "To keep this data, start the node without `recover_from`. To discard \
     it, call `Runtime::destroy_stored_group` first, or use an empty data directory";
 
+/// What [`DataDir::recover`] has left in the directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restore {
+    /// The group has exactly the state of the backup.
+    AtBackup,
+    /// Nothing was restored, and the group may have another state: it has received entries since
+    /// an earlier restore, or there is no backup to compare it with.
+    Skipped,
+}
+
 /// The backup that is restored.
 struct Source<'a> {
     snapshot: FileSnapshot,
@@ -55,20 +65,14 @@ impl DataDir {
         members: &Configuration,
         backup_dir: &Path,
         omitted: Option<&str>,
-    ) -> Result<(), StorageError> {
+    ) -> Result<Restore, StorageError> {
         let Some(engine) = self.engine.upgrade() else {
             return Err(StorageError::Other(format!("{} is closed", self.path.display())));
         };
         let dir = engine.open_dir()?;
         let logger = &engine.logger;
         if dir.wal.group_number(group).is_some() && !self.needs_restore(&dir, group, logger)? {
-            self.check_was_restored(&dir, group, backup_dir)?;
-            slog::warn!(
-                logger,
-                "data directory already has a snapshot, ignoring the backup";
-                "dir" => %self.path.display(), "group" => %group, "from" => %backup_dir.display()
-            );
-            return Ok(());
+            return self.compare_with_backup(&dir, group, backup_dir);
         }
         if members.is_empty() {
             return Err(StorageError::Other(format!(
@@ -94,7 +98,7 @@ impl DataDir {
             // If the removal fails too, the group is left as after a crash.
             drop(remove());
         }
-        result
+        result.map(|()| Restore::AtBackup)
     }
 
     /// Returns whether a stored group is empty or partly restored. Fails if it has entries but no
@@ -118,23 +122,28 @@ impl DataDir {
         Ok(true)
     }
 
-    /// Fails if `group` is known not to have started from the backup, as when it still has the data
-    /// from before the disaster. Ignoring the backup would then look like a successful restore.
-    fn check_was_restored(
+    /// Returns whether the stored `group` still has the state of the backup. Fails if it is known
+    /// not to have started from it, as when it still has the data from before the disaster.
+    fn compare_with_backup(
         &self,
         dir: &OpenDir,
         group: &GroupId,
         backup_dir: &Path,
-    ) -> Result<(), StorageError> {
+    ) -> Result<Restore, StorageError> {
         let log = dir.wal.open_group(group, /* initial_meta */ &[])?;
         let meta = log.storage.load_meta()?.and_then(|bytes| RaftMeta::decode(&bytes).ok());
         let stored_id = meta.unwrap_or_default().history_id;
         // The operator may have deleted the backup after the restore.
         let table = FileSnapshot::table_in(&self.disk, backup_dir);
-        let was_restored =
-            stored_id.parent != 0 && table.is_none_or(|table| starts_at(stored_id, &table));
+        let is_from_backup = table.as_ref().map(|table| starts_at(stored_id, table));
+        let was_restored = stored_id.parent != 0 && is_from_backup != Some(false);
+        // The first entry after a restore records a new history ID, unless SOFAJRaft leads.
+        let has_no_new_entry = stored_id.current == 0 && log.recovered.last <= stored_id.fork.index;
+        if was_restored && is_from_backup == Some(true) && has_no_new_entry {
+            return Ok(Restore::AtBackup);
+        }
         if was_restored || stored_id == HistoryId::UNKNOWN {
-            return Ok(());
+            return Ok(Restore::Skipped);
         }
         Err(StorageError::Other(format!(
             "cannot restore {} into {}: group {group} has data that is not from this backup, or \

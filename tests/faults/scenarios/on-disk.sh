@@ -124,8 +124,12 @@ case_backup() {
   add "$peers" 10000
   wait_until_healthy
   stop_all
-  restart_all --recover-from "$work_dir/backup"
-  check "a restart with the same option keeps later writes" "$(client "$peers" get) + 0 == $restored + 1"
+  start_server 1 --recover-from "$work_dir/backup"
+  wait "${pid[1]}"
+  status=$?
+  check "a restart with the same option is rejected" "$status == 1 && $(count_lines 'nothing was restored') == 1"
+  restart_all
+  check "a restart without it keeps later writes" "$(client "$peers" get) + 0 == $restored + 1"
   check_within 20 "all members have the same rows" has_equal_rows
 }
 fill_disk() { cat /dev/zero >>"$work_dir/data$1/other" 2>/dev/null; } # MEMBER

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_core::internal::RaftGroupBuilderExt;
 use jraft_core::status::{NodeReport, NodeStatus};
 use jraft_core::{
     Configuration, GroupId, LogId, Node, PeerId, RaftError, RaftGroupService, Status,
@@ -196,7 +197,7 @@ async fn start(
         Group::Shard(shard) => {
             let backup_id = origin.and_then(Origin::backup_id);
             if let Some(backup_id) = backup_id {
-                builder = builder.recover_from(host.data.upload(backup_id, shard).path);
+                builder = builder.recover_once_from(host.data.upload(backup_id, shard).path);
             }
             let builder = builder.version_limit(version_limit(host));
             let start = |builder| start_shard(builder, shard, mode);
