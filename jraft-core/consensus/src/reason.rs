@@ -131,6 +131,11 @@ pub enum Reason {
         required.protocol_version
     )]
     VoterOutdated { peer: PeerId, versions: SupportedVersions, required: SupportedVersions },
+    #[error(
+        "{0} has the data directory of {1}, or a copy of it. If that member has moved, replace it \
+         with {0}. Otherwise start {0} with an empty directory"
+    )]
+    DirectoryOfVoter(PeerId, PeerId),
     #[error("the change was cancelled")]
     Cancelled,
     #[error("This node was removed.")]
@@ -303,6 +308,7 @@ impl Reason {
             | Self::HasLeader(_)
             | Self::InitialConfMismatch(_)
             | Self::InvalidChange(_)
+            | Self::DirectoryOfVoter(..)
             | Self::InstallingNewerSnapshot => RaftError::EINVAL,
             Self::ConditionFailed(_) => RaftError::ESTALE,
             Self::HistoryIdMismatch(..) => HISTORY_ID_MISMATCH,

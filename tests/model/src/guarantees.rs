@@ -2,9 +2,9 @@
 //! users.
 //!
 //! The checks do not rely on the protocol's own means. They compare entries by their authors and
-//! histories by their origins, and read no incarnation or history ID.
+//! histories by their origins, and read no history ID. Only one is about incarnations.
 
-use crate::log::{Address, Addresses, Writes};
+use crate::log::{Address, Addresses, Conf, Writes};
 use crate::member::{Candidacy, Member};
 use crate::state::{Leadership, LeadershipId, State};
 
@@ -23,6 +23,8 @@ pub enum Guarantee {
     /// Every leader has a database. Unless a disk fails, so does a member with all committed
     /// entries.
     NoLostDatabase,
+    /// The voters of a leader have distinct directories, even if members move or are copied.
+    OneVoterPerDirectory,
 }
 
 /// An event after which the guarantees may not hold. The tests show a violation for each.
@@ -41,6 +43,9 @@ pub enum Exception {
     /// A group with a SOFAJRaft member has begun a second history. SOFAJRaft has no history ID that
     /// would keep the two apart.
     JavaMemberAndTwoHistories,
+    /// A directory has been copied, and an operator has forced a configuration, which may list both
+    /// the copy and the original.
+    CopyInForcedConfiguration,
 }
 
 /// Past events that the guarantees depend on. No action has a condition on them.
@@ -56,6 +61,7 @@ pub(crate) struct Record {
     pub(crate) lost_votes: Addresses,
     pub(crate) leader_missed_loss: bool,
     pub(crate) rolled_back: bool,
+    pub(crate) has_copy: bool,
     pub(crate) java_voted_for_two_incarnations: bool,
 }
 
@@ -68,6 +74,7 @@ impl State {
             (Guarantee::LeaderCompleteness, self.leaders_have_committed_entries()),
             (Guarantee::FollowerMatchesLeader, self.followers_match_leaders()),
             (Guarantee::NoLostDatabase, self.keeps_database()),
+            (Guarantee::OneVoterPerDirectory, self.has_one_voter_per_directory()),
         ];
         checks.into_iter().find_map(|(guarantee, holds)| (!holds).then_some(guarantee))
     }
@@ -79,12 +86,14 @@ impl State {
         let has_java = !self.group.java.is_empty();
         let has_two_histories =
             self.leaderships.windows(2).any(|pair| pair[0].origin != pair[1].origin);
+        let is_forced = self.members.iter().any(|member| member.disk.forced_conf.is_some());
         let checks = [
             (Exception::RolledBackDirectory, rolled_back),
             (Exception::JavaMemberLostDirectory, java_has_lost_directory),
             (Exception::LeaderWithoutIncarnation, has_java && self.record.leader_missed_loss),
             (Exception::JavaVotedForTwoIncarnations, java_voted_for_two_incarnations),
             (Exception::JavaMemberAndTwoHistories, has_java && has_two_histories),
+            (Exception::CopyInForcedConfiguration, self.record.has_copy && is_forced),
         ];
         checks.into_iter().filter_map(|(exception, applies)| applies.then_some(exception))
     }
@@ -146,6 +155,13 @@ impl State {
         };
         self.leaders().all(has_database)
             && (self.record.had_disk_fault || self.leaderships.iter().all(has_copy))
+    }
+
+    fn has_one_voter_per_directory(&self) -> bool {
+        let are_distinct = |conf: Conf| {
+            conf.voters.iter().all(|voter| !self.shares_directory(conf, voter, conf.voters))
+        };
+        self.moved.is_empty() || self.leaders().all(|leader| are_distinct(self.conf(leader)))
     }
 
     /// Returns the pairs of leaderships of one history, in the order of their terms.

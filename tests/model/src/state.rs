@@ -21,6 +21,8 @@ pub struct Group {
     pub repeat_votes: Addresses,
     /// The members that may commit an entry by the configuration at its index, as SOFAJRaft does.
     pub commit_by_earlier_conf: Addresses,
+    /// Whether leaders add and readmit a voter that has the directory of another. They do not.
+    pub records_any_directory: bool,
 }
 
 impl Group {
@@ -91,6 +93,8 @@ pub struct State {
     pub leaderships: Vec<Leadership>,
     /// The highest incarnation that each address has had.
     pub last_incarnations: Incarnations,
+    /// For each incarnation that has been at several addresses, its number at each of them.
+    pub(crate) moved: Vec<Incarnations>,
     /// The number of writes that clients have proposed.
     pub write_count: u8,
     pub(crate) record: Record,
@@ -105,6 +109,7 @@ impl State {
             unmounted: vec![None; group.size],
             leaderships: Vec::new(),
             last_incarnations: Incarnations::default(),
+            moved: Vec::new(),
             write_count: 0,
             record: Record::default(),
         };

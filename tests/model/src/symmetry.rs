@@ -61,6 +61,9 @@ impl Renaming {
         for disk in state.unmounted.iter_mut().flatten() {
             self.rename_directory(disk);
         }
+        for numbers in &mut state.moved {
+            self.reorder(numbers);
+        }
         for leadership in &mut state.leaderships {
             leadership.leader = self.0[leadership.leader];
             self.rename_log(&mut leadership.log);
@@ -127,7 +130,10 @@ mod tests {
             Action::Campaign { member: candidate },
             Action::ResetPeers { member: spare, voters: [spare].into_iter().collect() },
         ]);
-        steps.into_iter().fold(State::new(group), |state, step| state.after(step).unwrap())
+        let take = |state: State, step| state.after(step).unwrap();
+        let mut state = steps.into_iter().fold(State::new(group), take);
+        state.moved.push(reported);
+        state
     }
 
     #[test]

@@ -65,6 +65,14 @@ mod small {
         );
     }
 
+    /// A spare joins, or replaces the address from which its directory has come.
+    #[test]
+    fn moved_and_copied_directories() {
+        let changing = || bounds(voters(2).with_spare(), 2, 3).allow(1, ChangeVoters);
+        assert_holds(changing().allow(1, SwapDirectories));
+        assert_holds(changing().allow(1, CopyDirectory));
+    }
+
     #[test]
     fn bootstrap() {
         assert_holds(bounds(voters(3), 2, 2).before_bootstrap().allow(2, LoseDirectory));
@@ -145,6 +153,15 @@ mod large {
 
     #[test]
     #[ignore = "takes minutes"]
+    fn moved_and_copied_directories() {
+        let changing = |group, max_log| bounds(group, 2, max_log).allow(1, ChangeVoters);
+        assert_holds(changing(voters(2).with_spare(), 4).allow(1, CopyDirectory));
+        assert_holds(changing(voters(2).with_spare(), 3).allow(2, SwapDirectories));
+        assert_holds(changing(voters(3).with_spare(), 3).allow(1, SwapDirectories));
+    }
+
+    #[test]
+    #[ignore = "takes minutes"]
     fn bootstrap() {
         let empty = bounds(voters(3), 2, 2).before_bootstrap();
         assert_holds(empty.allow(2, LoseDirectory).allow(1, ReturnDirectory));
@@ -196,6 +213,24 @@ mod violations {
         let mut group = voters(3);
         group.repeat_votes = group.initial_voters;
         assert_violates(Guarantee::ElectionSafety, bounds(group, 2, 3).allow(1, LoseDirectory));
+    }
+
+    #[test]
+    fn unchecked_directory_gets_second_voter() {
+        let unchecked = |group| Group { records_any_directory: true, ..group };
+        let added = Bounds::new(unchecked(voters(2).with_spare()), 1, 2).allow(1, ChangeVoters);
+        assert_violates(Guarantee::OneVoterPerDirectory, added.allow(1, CopyDirectory));
+        let readmitted = Bounds::new(unchecked(voters(3)), 1, 2).allow(1, SwapDirectories);
+        assert_violates(Guarantee::OneVoterPerDirectory, readmitted);
+    }
+
+    #[test]
+    fn forced_configuration_gives_copy_second_voter() {
+        let bounds = Bounds::new(voters(2), 3, 2).allow(1, CopyDirectory).allow(1, ResetPeers);
+        assert_violates(
+            Guarantee::OneVoterPerDirectory,
+            bounds.ignoring(Exception::CopyInForcedConfiguration),
+        );
     }
 
     #[test]

@@ -186,6 +186,7 @@ impl NodeState {
             have_log &= replicator.has_been_sent_up_to(self.catch_up_index());
         }
 
+        self.check_distinct_directories(leadership, &change.new_conf, added)?;
         let have_applied_log = self.have_new_voters_applied_log(leadership, change, added)?;
         if !have_log || !have_applied_log {
             return Ok(false);
@@ -194,6 +195,25 @@ impl NodeState {
             self.check_new_quorum(leadership, &change.new_conf, now)?;
         }
         Ok(true)
+    }
+
+    /// Fails if one of the `added` voters has the directory of another voter in `conf`, or a copy
+    /// of it. The group would count two copies of its data where there may be only one.
+    fn check_distinct_directories(
+        &self,
+        leadership: &Leadership,
+        conf: &Configuration,
+        added: &[PeerId],
+    ) -> Result<(), Reason> {
+        let incarnation =
+            |voter| self.conf.incarnation(voter).or_else(|| leadership.incarnations.get(voter));
+        for peer in added.iter().filter(|peer| incarnation(peer).is_some()) {
+            let mut others = conf.peers().iter().filter(|other| *other != peer);
+            if let Some(owner) = others.find(|other| incarnation(other) == incarnation(peer)) {
+                return Err(Reason::DirectoryOfVoter(peer.clone(), owner.clone()));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the index up to which a peer must have been sent the log to count as caught up.

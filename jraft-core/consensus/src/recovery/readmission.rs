@@ -208,7 +208,9 @@ impl NodeState {
         // An operator who replaces the member with itself does not wait for the backoff.
         let is_requested = !self.leadership.required().readmission_waiters.is_empty();
         let data_losses = &self.data.data_losses;
-        replicator.is_awaiting_readmission()
+        // The directory of another voter would count twice.
+        let is_distinct = |incarnation| self.directory_owner(peer, incarnation).is_none();
+        replicator.pending_incarnation().is_some_and(is_distinct)
             && self.can_commit_without(&replicator.peer)
             && !self.lacks_database(replicator)
             && replicator.contact.has_responded_within(timing.leader_lease, now)

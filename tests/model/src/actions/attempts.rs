@@ -53,13 +53,9 @@ impl State {
                 actions.extend(self.sets_of_members().map(|voters| ResetPeers { member, voters }));
             }
             Kind::DiscardDatabase => {
-                let snapshots =
-                    sent.filter(|(from, last)| *last <= self.leadership(*from).committed);
-                actions.extend(snapshots.map(|(from, last)| DiscardDatabase {
-                    member,
-                    from,
-                    last,
-                }));
+                let is_committed = |(from, last): &(LeadershipId, Index)| *last <= self.leadership(*from).committed;
+                let discard = |(from, last)| DiscardDatabase { member, from, last };
+                actions.extend(sent.filter(is_committed).map(discard));
             }
             Kind::FinishImport => actions.push(FinishImport { member }),
             Kind::Restart => actions.push(Restart { member }),
@@ -71,6 +67,13 @@ impl State {
             Kind::LoseMetadata => actions.push(LoseMetadata { member }),
             Kind::LoseDatabase => actions.push(LoseDatabase { member }),
             Kind::RollBack => actions.extend(kept_lengths.map(|kept| RollBack { member, kept })),
+            Kind::SwapDirectories => {
+                actions.extend((0..self.group.size).map(|other| SwapDirectories { member, other }));
+            }
+            Kind::CopyDirectory => {
+                let originals = 0..self.group.size;
+                actions.extend(originals.map(|original| CopyDirectory { member, original }));
+            }
         }
     }
 

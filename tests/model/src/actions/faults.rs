@@ -81,7 +81,7 @@ impl State {
         next
     }
 
-    fn started_after_loss(&self, member: Address, disk: Directory) -> Self {
+    pub(super) fn started_after_loss(&self, member: Address, disk: Directory) -> Self {
         let mut next = self.started_with(member, disk);
         next.record.had_disk_fault = true;
         next

@@ -24,6 +24,7 @@ impl State {
 
         let mut next = self.clone();
         next.append_conf(id, Conf::joint(voters, conf.voters), reported);
+        require(added.iter().all(|voter| next.may_record_directory(member, voter)))?;
         Some(next)
     }
 
@@ -44,6 +45,7 @@ impl State {
         joint.incarnations[voter] = reported[voter];
         let mut next = self.clone();
         next.append_conf(id, joint, reported);
+        require(next.may_record_directory(member, voter))?;
         Some(next)
     }
 
@@ -98,6 +100,13 @@ impl State {
         forced.disk.history = forced.history().child(own.disk.log.last_id());
         forced.leader_history = None;
         Some(next)
+    }
+
+    /// Returns `false` if the latest configuration of `leader` gives `voter` the directory of
+    /// another new voter. Models `check_distinct_directories` and `can_readmit`.
+    fn may_record_directory(&self, leader: Address, voter: Address) -> bool {
+        let conf = self.conf(leader);
+        self.group.records_any_directory || !self.shares_directory(conf, voter, conf.voters)
     }
 
     /// Returns the leadership and the latest configuration of a leader that has committed it.

@@ -8,6 +8,7 @@ mod database;
 mod election;
 mod faults;
 mod membership;
+mod moves;
 mod replication;
 
 use crate::log::{Address, Addresses, Incarnations, Index, Term};
@@ -21,7 +22,7 @@ fn require(condition: bool) -> Option<()> {
 /// has the parameter `member` in addition to the listed ones.
 macro_rules! actions {
     ($($name:ident => $function:ident($($parameter:ident: $type:ty),*),)*) => {
-        /// One step, which changes only the member at the address `member`.
+        /// One step of the member at the address `member`. Only a swap also changes another.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[expect(missing_docs, reason = "the function of an action documents its parameters")]
         pub enum Action {
@@ -104,4 +105,8 @@ actions! {
     LoseMetadata => lose_metadata(),
     LoseDatabase => lose_database(),
     RollBack => roll_back(kept: Index),
+
+    // moves.rs
+    SwapDirectories => swap_directories(other: Address),
+    CopyDirectory => copy_directory(original: Address),
 }

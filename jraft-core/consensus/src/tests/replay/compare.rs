@@ -74,22 +74,28 @@ impl View {
 
 /// The model's number for each incarnation and history ID of the nodes.
 #[derive(Default)]
-pub(super) struct Ids(BTreeMap<u64, u8>);
+pub(super) struct Ids {
+    /// An incarnation has a number at each address where it has been.
+    incarnations: BTreeMap<(Address, u64), Incarnation>,
+    histories: BTreeMap<u64, u8>,
+}
 
 impl Ids {
-    fn number(&self, id: u64) -> u8 {
-        if id == 0 { 0 } else { self.0[&id] }
+    fn incarnation(&self, member: Address, id: u64) -> Incarnation {
+        if id == 0 { 0 } else { self.incarnations[&(member, id)] }
     }
 
     fn history(&self, id: jraft_spi::HistoryId) -> HistoryId {
         let fork = (id.fork.term.0 as Term, id.fork.index.0 as u8);
-        HistoryId { current: self.number(id.current), parent: self.number(id.parent), fork }
+        let number = |id| if id == 0 { 0 } else { self.histories[&id] };
+        HistoryId { current: number(id.current), parent: number(id.parent), fork }
     }
 
     fn conf(&self, conf: &ConfigurationEntry) -> Conf {
         let mut incarnations = Incarnations::default();
         for (voter, incarnation) in conf.incarnations.iter() {
-            incarnations[address_of(voter)] = self.number(*incarnation);
+            let voter = address_of(voter);
+            incarnations[voter] = self.incarnation(voter, *incarnation);
         }
         Conf {
             voters: conf.conf.peers().iter().map(address_of).collect(),
@@ -145,9 +151,9 @@ impl Replay<'_> {
     fn number_new_ids(&mut self, member: Address) {
         let state = &self.nodes[member].state;
         let incarnation = self.model.members[member].disk.incarnation;
-        self.ids.0.entry(state.data.incarnation).or_insert(incarnation);
+        self.ids.incarnations.entry((member, state.data.incarnation)).or_insert(incarnation);
         let next_history = self.model.leaderships.len() as u8 + 1;
-        self.ids.0.entry(state.conf().history_id.current).or_insert(next_history);
+        self.ids.histories.entry(state.conf().history_id.current).or_insert(next_history);
     }
 
     fn view_of_node(&self, member: Address) -> View {
@@ -160,7 +166,7 @@ impl Replay<'_> {
             term: disk.meta.term.0 as Term,
             voted_for: disk.meta.voted_for.as_ref().map(address_of),
             committed: state.committed().0 as Index,
-            incarnation: self.ids.number(state.data.incarnation),
+            incarnation: self.ids.incarnation(member, state.data.incarnation),
             lost_data: disk.meta.lost_data,
             lacks_database: disk.lacks_database,
             history: self.ids.history(state.history_id()),

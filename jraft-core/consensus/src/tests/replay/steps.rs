@@ -203,9 +203,17 @@ impl Replay<'_> {
             }
             Action::LoseDatabase { .. } => disk.lacks_database = true,
             Action::RollBack { kept, .. } => disk.log.truncate(kept),
+            Action::SwapDirectories { other, .. } => {
+                let swapped = std::mem::replace(&mut disk, self.nodes[other].disk.clone());
+                self.start_with(other, swapped);
+            }
+            Action::CopyDirectory { original, .. } => disk = self.nodes[original].disk.clone(),
             _ => unreachable!("{fault:?} is not a fault"),
         }
+        self.start_with(member, disk);
+    }
 
+    fn start_with(&mut self, member: Address, disk: Directory) {
         let start_method = self.nodes[member].state.setup.start_method;
         self.network.disconnect(member);
         self.nodes[member] = Node::recover(self.model.group, member, start_method, disk, self.now);
