@@ -66,6 +66,8 @@ impl NodeExt for Node {
 pub trait RaftGroupBuilderExt: Sized {
     fn pause_timers(self) -> Self;
 
+    fn bootstrap_on_request(self) -> Self;
+
     #[cfg(feature = "wal")]
     fn recover_once_from(self, snapshot: std::path::PathBuf) -> Self;
 
@@ -79,6 +81,10 @@ pub trait RaftGroupBuilderExt: Sized {
 impl RaftGroupBuilderExt for RaftGroupBuilder {
     fn pause_timers(self) -> Self {
         Self::pause_timers(self)
+    }
+
+    fn bootstrap_on_request(self) -> Self {
+        Self::bootstrap_on_request(self)
     }
 
     #[cfg(feature = "wal")]

@@ -68,6 +68,7 @@ fn heartbeat(term: u64) -> RaftRequest {
         kind: AppendKind::Heartbeat,
         entries: EntryBatch::default(),
         is_peer_unhealthy: false,
+        is_voter_of_other_history: false,
         commit_latency_ms: 0,
         lease: None,
         versions: Default::default(),

@@ -105,6 +105,7 @@ fn heartbeats_carry_health_of_peer() {
         let RaftRequest::AppendEntries(heartbeat) = append(5, 0) else { unreachable!() };
         let request = RaftRequest::AppendEntries(AppendEntriesRequest {
             is_peer_unhealthy,
+            is_voter_of_other_history: is_peer_unhealthy,
             commit_latency_ms,
             ..heartbeat
         });
@@ -116,6 +117,7 @@ fn heartbeats_carry_health_of_peer() {
         assert_eq!(decoded.unwrap(), request);
         let by_schema = jraft_spi::pb::AppendEntriesRequest::decode(frame.content).unwrap();
         assert_eq!(by_schema.peer_unhealthy, is_peer_unhealthy.then_some(true));
+        assert_eq!(by_schema.voter_of_other_history, by_schema.peer_unhealthy);
         assert_eq!(by_schema.commit_latency_ms.unwrap_or(0), commit_latency_ms);
     }
 }

@@ -20,6 +20,8 @@
 //! | linearizable reads | [`read`](crate::read) |
 //! | full disks, low space, and halted or stuck state machines | [`health`](crate::health) |
 
+use std::time::Duration;
+
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{RaftRequest, RaftResponse};
@@ -58,7 +60,7 @@ impl NodeState {
             Event::Response(sent, result) => self.on_response(&sent, result, step),
             Event::LeaderExited(leader, refused_at) => {
                 if let Some(rank) = self.on_leader_exited(&leader, refused_at, step) {
-                    step.push(Effect::CampaignEarly { rank });
+                    step.push(Effect::CampaignEarly { rank, after: Duration::ZERO });
                 }
             }
             Event::EarlyCampaign(since) => self.on_early_campaign(since, step),

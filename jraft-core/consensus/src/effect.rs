@@ -231,6 +231,8 @@ pub enum Effect {
     CampaignEarly {
         /// The delay grows with this number, so that members of higher priority campaign first.
         rank: u32,
+        /// The time until that delay begins.
+        after: Duration,
     },
     /// Adds an event to the flight recorder and, depending on the event's severity, to the
     /// diagnostic log.

@@ -142,6 +142,11 @@ pub enum Reason {
     Removed,
     #[error("the configuration was forced by reset-peers")]
     ResetPeers,
+    #[error(
+        "the leader {0} of another group with this name counts this node as a voter. This node has \
+         probably lost its data, and founded a second group. See docs/tasks/group/split-brain.md"
+    )]
+    VoterOfOtherGroup(PeerId),
 
     // Failure and shutdown.
     #[error("{0}")]
@@ -274,7 +279,7 @@ impl Reason {
             Self::HigherTermRequest(_) => RaftError::EHIGHERTERMREQUEST,
             Self::HigherTermResponse(_) | Self::HigherTermVote(_) => RaftError::EHIGHERTERMRESPONSE,
             Self::NewLeader(_) => RaftError::ENEWLEADER,
-            Self::LeaderConflict(..) => RaftError::ELEADERCONFLICT,
+            Self::LeaderConflict(..) | Self::VoterOfOtherGroup(_) => RaftError::ELEADERCONFLICT,
             Self::SteppedDown | Self::SteppedDownBecause(_) => RaftError::EPERM,
             Self::NotLeader | Self::TermMismatch { .. } | Self::NoLeader(_) => RaftError::EPERM,
             Self::CannotRead(_) | Self::ReadFromNonMember(..) => RaftError::EPERM,
@@ -350,7 +355,7 @@ impl Reason {
             | Self::HigherTermRequest(_)
             | Self::HigherTermResponse(_)
             | Self::NewLeader(_) => Cause::HigherTerm,
-            Self::LeaderConflict(..) => Cause::TwoLeaders,
+            Self::LeaderConflict(..) | Self::VoterOfOtherGroup(_) => Cause::TwoLeaders,
             _ => Cause::Unknown,
         }
     }

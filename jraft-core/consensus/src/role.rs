@@ -8,6 +8,7 @@
 //! Corresponds to `NodeImpl#init`, `stepDown`, `onError` and `shutdown` in SOFAJRaft.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use jraft_spi::{LogId, PeerId, Status, Term};
 
@@ -72,10 +73,15 @@ impl NodeState {
             return;
         }
         self.warn_about_unexpected_conf(step);
+        self.campaign_without_timeout(step);
+    }
 
-        let is_single_voter =
-            self.conf.is_stable() && self.conf.conf.peers() == [self.me().clone()];
-        if is_single_voter {
+    /// Starts the first election after a start, in the cases in which a leader is unlikely to call.
+    pub(super) fn campaign_without_timeout(&mut self, step: &mut Step) {
+        if let Some(listen_time) = self.listen_for_leader(step.now) {
+            self.election.early_campaign_term = Some(self.term);
+            step.push(Effect::CampaignEarly { rank: 0, after: listen_time });
+        } else if self.is_only_voter() {
             self.elect_self(Reason::SingleVoter, step);
         } else if !self.has_log() && !self.election.priority.has_mixed_priorities() {
             // Campaign early, so that a new group elects a leader as soon as its last member is
@@ -83,7 +89,7 @@ impl NodeState {
             // other members reject the pre-vote. If the members have different election priorities,
             // the node waits for the timeout instead, because the preferred member may start last.
             self.election.early_campaign_term = Some(self.term);
-            step.push(Effect::CampaignEarly { rank: 0 });
+            step.push(Effect::CampaignEarly { rank: 0, after: Duration::ZERO });
         }
     }
 

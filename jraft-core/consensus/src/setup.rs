@@ -24,6 +24,9 @@ pub struct Setup {
     /// How the application started the node. It determines the format of the entries, so a node
     /// rejects a leader with another method.
     pub start_method: StartMethod,
+    /// Whether an operator asks for each bootstrap. Otherwise a node that would bootstrap alone
+    /// first listens for a leader.
+    pub is_bootstrap_requested: bool,
     /// A hash of the group's name. Breaks ties that would otherwise favor one peer in all groups.
     pub group_hash: u64,
     /// Maximum total size of the entries in one request, so that it fits into a frame.
@@ -45,6 +48,7 @@ impl Setup {
             timing: Timing::new(&options),
             app_version: 1,
             start_method: StartMethod::Start,
+            is_bootstrap_requested: false,
             group_hash: 0,
             id,
             options,

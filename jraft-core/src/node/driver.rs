@@ -330,7 +330,7 @@ impl NodeDriver {
             Effect::Rejected { task, reason } => self.reject(task, &reason),
             Effect::OrphanPendingTasks { reason } => self.orphan_pending_tasks(reason.status()),
             Effect::DropUnexecutedEffects(effects) => drop(effects),
-            Effect::CampaignEarly { rank } => self.node.campaign_early(rank),
+            Effect::CampaignEarly { rank, after } => self.node.campaign_early(rank, after),
             Effect::Timer(kind, action) => self.update_timer(kind, action),
             Effect::ResetTimers(timing) => self.node.reset_timers(*timing),
             Effect::LogEvent(time, event) => self.log_and_record(time, event),

@@ -98,9 +98,9 @@ impl NodeImpl {
         conf.peers().iter().filter(|peer| score(peer) > own_score).count() as u32
     }
 
-    /// Campaigns after a delay that grows with `rank` (see [`RANK_DELAY`]), and retries until a
-    /// leader is known, at most [`MAX_ATTEMPTS`] times in total.
-    pub(super) fn campaign_early(&self, rank: u32) {
+    /// Waits for `after` and a delay that grows with `rank` (see [`RANK_DELAY`]). Then campaigns
+    /// until a leader is known, at most [`MAX_ATTEMPTS`] times in total.
+    pub(super) fn campaign_early(&self, rank: u32, after: Duration) {
         let spread_rank = self.spread_rank();
         // A new group needs the votes of all members, so it can wait for the preferred one.
         if spread_rank > 0 && self.view.status().last_log == LogId::NONE {
@@ -115,7 +115,7 @@ impl NodeImpl {
         let mut rng = env.rng.stream(&purpose);
         self.env.spawn_on_loop("early election", async move {
             // `random_in(base, extra, ..)` returns a delay between `base` and `base + extra`.
-            let mut delay = random_in(RANK_DELAY * rank, JITTER, &mut rng);
+            let mut delay = random_in(after + RANK_DELAY * rank, JITTER, &mut rng);
             for attempt in 1..=MAX_ATTEMPTS {
                 env.sleep(delay).await;
                 if view.leader().is_some() || !view.role().is_active() {

@@ -59,6 +59,8 @@ pub(crate) struct NodeParts {
     /// See [`NodeImpl::extract_command`].
     pub(crate) extract_command: Option<ExtractCommand>,
     pub(crate) initial_conf: Configuration,
+    /// See [`Setup::is_bootstrap_requested`].
+    pub(crate) is_bootstrap_requested: bool,
     pub(crate) env: Env,
     pub(crate) event_loop: Arc<EventLoop>,
     pub(crate) client: Arc<dyn RaftClientService>,
@@ -122,10 +124,13 @@ impl NodeImpl {
             file_service: parts.files,
         };
         let state = RecoveredState { meta, recovered: opened.recovered, initial_conf, snapshot };
-        let app_version = parts.app_version;
-        let group_hash = stable_hash(id.group.as_str());
-        let setup = Setup::new(id, Arc::clone(&options));
-        let setup = Setup { app_version, start_method, group_hash, ..setup };
+        let setup = Setup {
+            app_version: parts.app_version,
+            start_method,
+            is_bootstrap_requested: parts.is_bootstrap_requested,
+            group_hash: stable_hash(id.group.as_str()),
+            ..Setup::new(id, Arc::clone(&options))
+        };
         let state = NodeState::new(setup, state, env.clock.now());
         let node =
             Self::new(state, options, env, event_loop, client, storage, parts.extract_command);

@@ -80,6 +80,7 @@ pub struct RaftGroupBuilder {
     group: Result<GroupId, ParseError>,
     me: Result<PeerId, ParseError>,
     initial_conf: Result<Configuration, ParseError>,
+    is_bootstrap_requested: bool,
     listen: Option<Result<Endpoint, ParseError>>,
     options: NodeOptions,
     app_version: u32,
@@ -109,6 +110,7 @@ impl RaftGroupBuilder {
             group,
             me,
             initial_conf: Ok(Configuration::default()),
+            is_bootstrap_requested: false,
             listen: None,
             options: NodeOptions::default(),
             app_version: 1,
@@ -141,7 +143,9 @@ impl RaftGroupBuilder {
     ///
     /// Keep this list up to date after membership changes. If all members in an outdated list lose
     /// their disks, they can bootstrap a second, empty group, even though a member that was added
-    /// later still has the data.
+    /// later still has the data. A node that is the only voter in the list therefore listens for a
+    /// leader for up to 1.5 s before it bootstraps. If the leader of another group with this name
+    /// later counts it as a voter, it stops serving.
     ///
     /// If the list is unset, `""` or `"-"`, the node waits until a leader adds it with
     /// [`Node::add_peer`].
@@ -154,6 +158,13 @@ impl RaftGroupBuilder {
             Err(error) if error.is_empty_configuration() => Ok(Configuration::default()),
             conf => conf.and_then(Configuration::validate_ports),
         };
+        self
+    }
+
+    /// Declares that an operator has asked this data directory to bootstrap the group, so that it
+    /// need not listen for a leader first.
+    pub(crate) const fn bootstrap_on_request(mut self) -> Self {
+        self.is_bootstrap_requested = true;
         self
     }
 
@@ -464,6 +475,7 @@ impl RaftGroupBuilder {
             listen: if net.is_in_memory() { None } else { listen },
             id,
             initial_conf,
+            is_bootstrap_requested: self.is_bootstrap_requested,
             options,
             app_version: self.app_version,
             extract_command: self.extract_command,

@@ -51,6 +51,7 @@ impl Drop for UnclaimedMember {
 pub(super) struct StartPlan {
     pub(super) id: NodeId,
     pub(super) initial_conf: Configuration,
+    pub(super) is_bootstrap_requested: bool,
     /// The address to bind, if it differs from the member's address.
     pub(super) listen: Option<Endpoint>,
     pub(super) options: NodeOptions,
@@ -113,6 +114,7 @@ impl StartPlan {
             app_version: self.app_version,
             extract_command: self.extract_command,
             initial_conf: self.initial_conf,
+            is_bootstrap_requested: self.is_bootstrap_requested,
             env: self.env,
             event_loop: self.event_loop,
             client,

@@ -72,6 +72,9 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
             if request.is_peer_unhealthy {
                 put_extension(&mut fields, PEER_UNHEALTHY_KEY, 1);
             }
+            if request.is_voter_of_other_history {
+                put_extension(&mut fields, OTHER_HISTORY_KEY, 1);
+            }
             if request.commit_latency_ms > 0 {
                 put_extension(&mut fields, COMMIT_LATENCY_KEY, request.commit_latency_ms.into());
             }
@@ -226,6 +229,7 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
         kind,
         entries: EntryBatch::new(entries),
         is_peer_unhealthy: raw_request.is_peer_unhealthy,
+        is_voter_of_other_history: raw_request.is_voter_of_other_history,
         commit_latency_ms: raw_request.commit_latency_ms,
         lease: raw_request.lease,
         history_id: raw_request.history_id.value(),
@@ -285,6 +289,7 @@ struct RawRequest<'a> {
     metas_bytes: usize,
     data: Option<Range<usize>>,
     is_peer_unhealthy: bool,
+    is_voter_of_other_history: bool,
     commit_latency_ms: u32,
     lease: Option<LeaseRequest>,
     history_id: HistoryIdField,
@@ -316,6 +321,7 @@ impl<'a> RawRequest<'a> {
                 8 => raw_request.committed = Some(reader.int64(key)?),
                 9 => raw_request.data = Some(reader.range(key)?),
                 PEER_UNHEALTHY => raw_request.is_peer_unhealthy = reader.int64(key)? != 0,
+                OTHER_HISTORY => raw_request.is_voter_of_other_history = reader.int64(key)? != 0,
                 COMMIT_LATENCY => raw_request.commit_latency_ms = reader.int64(key)? as u32,
                 LEASE_NUMBER => lease_number = Some(reader.int64(key)?.cast_unsigned()),
                 LEASE_MS => lease_ms = Some(reader.int64(key)?.cast_unsigned()),
@@ -400,6 +406,8 @@ const START_METHOD: u64 = 122;
 const START_METHOD_KEY: [u8; 2] = [0xd0, 0x07];
 const PEER_UNHEALTHY: u64 = 130;
 const PEER_UNHEALTHY_KEY: [u8; 2] = [0x90, 0x08];
+const OTHER_HISTORY: u64 = 132;
+const OTHER_HISTORY_KEY: [u8; 2] = [0xa0, 0x08];
 const COMMIT_LATENCY: u64 = 131;
 const COMMIT_LATENCY_KEY: [u8; 2] = [0x98, 0x08];
 

@@ -190,7 +190,7 @@ async fn start(
         .data_dir(host.data.raft())
         .options(host.options.clone());
     if let Some(Origin::Bootstrap { source: Source::Empty | Source::Backup(_), .. }) = origin {
-        builder = builder.initial_conf(host.me.to_string());
+        builder = builder.initial_conf(host.me.to_string()).bootstrap_on_request();
     }
     match group {
         Group::Placement => services::start_placement(host, builder).await,

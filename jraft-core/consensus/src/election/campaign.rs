@@ -367,7 +367,8 @@ impl NodeState {
             ),
             (self.read.lease.is_active(now), CampaignBlocker::LeaseActive),
         ];
-        conditions.into_iter().find_map(|(applies, blocker)| applies.then_some(blocker))
+        let blocker = conditions.into_iter().find_map(|(applies, blocker)| applies.then_some(blocker));
+        blocker.or_else(|| self.lone_founder_blocker(now))
     }
 
     /// Returns whether this node is a voter in the last committed configuration or any later one.

@@ -76,6 +76,10 @@ pub(crate) enum CampaignBlocker {
     /// This node has no log, but has seen that another member has one, so it must not bootstrap the
     /// group again.
     GroupExists,
+    /// A [lone founder](crate::recovery::lone_founder) has just started without data.
+    Listening,
+    /// A lone founder has founded a second group.
+    VoterOfOtherGroup,
     /// The state machine has halted. This stops being a blocker once the group has had no leader
     /// for a long time (see [`NoLeader::allows_halted_candidate`]).
     Halted,
@@ -354,12 +358,13 @@ impl NoLeader {
 impl CampaignBlocker {
     const fn cause(self) -> Cause {
         match self {
-            Self::DataLoss | Self::DatabaseLost | Self::GroupExists => Cause::DataLoss,
+            Self::DataLoss | Self::DatabaseLost => Cause::DataLoss,
+            Self::GroupExists | Self::VoterOfOtherGroup => Cause::DataLoss,
             Self::DiskStalled | Self::PersistingVote => Cause::DiskHung,
             Self::DiskFull => Cause::DiskFull,
             Self::Halted => Cause::StateMachineFailed,
             Self::LeaseActive => Cause::WaitingForLease,
-            Self::NotVoter | Self::LogDiverged | Self::LowPriority => Cause::Unknown,
+            Self::NotVoter | Self::LogDiverged | Self::LowPriority | Self::Listening => Cause::Unknown,
         }
     }
 
@@ -373,6 +378,8 @@ impl CampaignBlocker {
             Self::DiskFull => "its disk is full",
             Self::PersistingVote => "its disk has not yet persisted its term and vote",
             Self::GroupExists => "it has no data, but another member does",
+            Self::Listening => "it has no data, and first listens for a leader",
+            Self::VoterOfOtherGroup => "another group with this name counts it as a voter",
             Self::Halted => "its state machine has halted, so it defers to other members",
             Self::LeaseActive => "it has just started, or has granted a lease to a leader",
             Self::LowPriority => "it is waiting for members with a higher priority",

@@ -161,7 +161,7 @@ impl NodeState {
         self.check_sender(sender, sender_id, step)
     }
 
-    fn check_sender_history(&self, sender_id: HistoryId) -> Result<(), HistoryMismatch> {
+    pub(super) fn check_sender_history(&self, sender_id: HistoryId) -> Result<(), HistoryMismatch> {
         let leader_id = self.data.leader_history_id;
         // Keep accepting the current leader. While a new member catches up, the latest ID in its
         // log may be that of any ancestor of the leader's history.

@@ -15,6 +15,7 @@
 //! | `incarnation.rs` | a node that has lost data, or has another member's directory | `lost_data.rs` |
 //! | `readmission.rs` | how the leader excludes such a voter, and readmits it | `data_loss.rs` |
 //! | `history_id.rs` | distinguishing groups with the same name | `histories.rs`, `forced_configuration.rs` |
+//! | `lone_founder.rs` | a first member that could found its group again | `lone_founder.rs` |
 //! | `divergence.rs` | a leader whose log conflicts with a committed entry | `follower.rs` |
 //! | `lost_database.rs` | a node that has lost its database | |
 //!
@@ -23,12 +24,14 @@
 pub(crate) mod divergence;
 pub(crate) mod history_id;
 pub(crate) mod incarnation;
+pub(crate) mod lone_founder;
 pub(crate) mod lost_database;
 pub(crate) mod readmission;
 
 use jraft_spi::HistoryId;
 use jraft_spi::storage::{LogDivergence, RaftMeta};
 
+use self::lone_founder::LoneFounder;
 use self::lost_database::LostDatabase;
 use self::readmission::DataLossHistory;
 use super::ids::WriteId;
@@ -60,6 +63,7 @@ pub(super) struct DataState {
     pub(super) lost_database: Option<LostDatabase>,
     /// The number of times that each member was readmitted to the quorum after it lost its data.
     pub(super) data_losses: DataLossHistory,
+    lone_founder: LoneFounder,
 }
 
 impl DataState {
@@ -79,6 +83,7 @@ impl DataState {
             divergence: meta.divergence.clone(),
             lost_database,
             data_losses: DataLossHistory::default(),
+            lone_founder: LoneFounder::default(),
         }
     }
 }

@@ -338,6 +338,7 @@ impl NodeState {
         request: &AppendEntriesRequest,
         step: &mut Step,
     ) -> Result<(), Reason> {
+        self.detect_second_group(request, step);
         self.check_leader_history(&request.server, request.history_id, step)?;
         self.check_start_method(request)
     }

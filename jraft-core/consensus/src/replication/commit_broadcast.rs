@@ -59,6 +59,8 @@ impl NodeState {
         let Some(leadership) = &mut self.leadership else { return };
         for replicator in leadership.replicators.values_mut() {
             if replicator.heartbeats.is_due(&self.setup.timing, step.now) {
+                replicator.is_voter_of_other_history =
+                    replicator.contact.rejects_history() && self.conf.contains(&replicator.peer);
                 leadership.outbound.send_heartbeat(replicator, &self.log, step);
             }
         }

@@ -6,6 +6,8 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 use jraft_spi::rpc::RpcError;
 
+use crate::reason::HISTORY_ID_MISMATCH;
+
 /// Maximum number of distinct errors that are counted separately.
 const MAX_FAILURE_KINDS: usize = 16;
 
@@ -159,6 +161,11 @@ impl Contact {
     /// Returns whether the peer has responded to the last entries with an error.
     pub(crate) const fn rejects_entries(&self) -> bool {
         matches!(self.replication_error, Some(RpcError::Remote(_)))
+    }
+
+    /// Returns whether the peer has rejected the last request because it has another history.
+    pub(crate) fn rejects_history(&self) -> bool {
+        matches!(&self.last_error, Some(RpcError::Remote(error)) if error.is(HISTORY_ID_MISMATCH))
     }
 
     pub(crate) const fn is_reachable(&self) -> bool {

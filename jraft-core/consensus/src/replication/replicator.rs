@@ -89,6 +89,8 @@ pub(crate) struct Replicator {
     pub(crate) entry_wait: Option<EntryWait>,
     /// See `AppendEntriesRequest::commit_latency_ms`.
     pub(crate) commit_latency_ms: u32,
+    /// See `AppendEntriesRequest::is_voter_of_other_history`.
+    pub(crate) is_voter_of_other_history: bool,
     /// Whether the peer accepted the last heartbeat, and reported no failed readiness check.
     pub(crate) is_ready: bool,
     /// What the peer last reported about its state machine.
@@ -143,6 +145,7 @@ impl Replicator {
             progress: Progress::default(),
             entry_wait: None,
             commit_latency_ms: 0,
+            is_voter_of_other_history: false,
             is_ready: false,
             state_machine: ApplyProgress::Unknown,
             commit_sent: LogIndex::ZERO,

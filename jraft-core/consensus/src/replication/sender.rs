@@ -190,6 +190,7 @@ impl Sender {
             kind,
             entries,
             is_peer_unhealthy,
+            is_voter_of_other_history: is_heartbeat && replicator.is_voter_of_other_history,
             commit_latency_ms: if is_heartbeat { replicator.commit_latency_ms } else { 0 },
             lease: self.lease,
             history_id: self.history_id,

@@ -49,6 +49,7 @@ pub(super) fn append(
         kind: if entries.is_empty() { AppendKind::Heartbeat } else { AppendKind::Entries },
         entries: EntryBatch::new(entries.to_vec()),
         is_peer_unhealthy: false,
+        is_voter_of_other_history: false,
         commit_latency_ms: 0,
         lease: None,
         versions: Default::default(),

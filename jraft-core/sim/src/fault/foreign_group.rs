@@ -93,6 +93,7 @@ fn foreign_requests(group: &GroupId, receiver: &PeerId) -> Vec<RaftRequest> {
             entries: EntryBatch::new(entries),
             lease: None,
             is_peer_unhealthy: false,
+            is_voter_of_other_history: false,
             commit_latency_ms: 0,
             versions: Default::default(),
             group_time_us: None,

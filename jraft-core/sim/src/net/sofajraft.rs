@@ -20,6 +20,7 @@ pub fn strip_request(mut request: RaftRequest) -> RaftRequest {
             append.history_id = HistoryId::UNKNOWN;
             append.lease = None;
             append.is_peer_unhealthy = false;
+            append.is_voter_of_other_history = false;
             append.commit_latency_ms = 0;
             if append.entries.entries().iter().any(has_incarnations) {
                 let entries = append.entries.entries().iter().cloned().map(strip_entry);

@@ -228,6 +228,9 @@ pub struct AppendEntriesRequest {
     /// Whether the leader considers the target node unhealthy, for example because its responses
     /// do not arrive. Only set in heartbeats (extension).
     pub is_peer_unhealthy: bool,
+    /// Whether the target node is a voter that has rejected the leader's history ID. It may have
+    /// founded a second group. Only set in heartbeats (extension).
+    pub is_voter_of_other_history: bool,
     /// The leader's estimate of the time that the links and disks take to commit an entry and to
     /// persist it on the target node, in milliseconds. Only set in heartbeats (extension).
     pub commit_latency_ms: u32,

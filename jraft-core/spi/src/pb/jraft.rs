@@ -406,6 +406,8 @@ pub struct AppendEntriesRequest {
     pub peer_unhealthy: ::core::option::Option<bool>,
     #[prost(uint32, optional, tag = "131")]
     pub commit_latency_ms: ::core::option::Option<u32>,
+    #[prost(bool, optional, tag = "132")]
+    pub voter_of_other_history: ::core::option::Option<bool>,
     #[prost(uint64, optional, tag = "122")]
     pub start_method: ::core::option::Option<u64>,
 }
