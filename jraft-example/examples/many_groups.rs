@@ -63,7 +63,7 @@ impl Host {
         let bank = RaftGroupService::builder(group.clone(), self.me.as_str())
             .runtime(runtime)
             .initial_conf(self.peers.clone())
-            .data_dir(&self.data)
+            .shared_data_dir(&self.data)
             .start_app(Accounts::default())
             .await?;
         Ok((group, bank))

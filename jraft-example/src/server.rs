@@ -286,8 +286,11 @@ pub fn builder(args: &ServerArgs, options: NodeOptions, runtime: &Runtime) -> Ra
     let builder = RaftGroupService::builder(args.group.clone(), args.me.clone())
         .runtime(runtime)
         .initial_conf(args.peers.clone())
-        .data_dir(&args.data_dir)
         .options(options);
+    let builder = match args.groups {
+        1 => builder.data_dir(&args.data_dir),
+        _ => builder.shared_data_dir(&args.data_dir),
+    };
     let builder = match &args.listen {
         Some(endpoint) => builder.listen(endpoint.clone()),
         None => builder,

@@ -60,7 +60,7 @@ fn group_on_rows_keeps_serving() {
         let runtime = Runtime::builder().in_memory(&network).options(options).build().unwrap();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
         let builder = builder.configure(|options| options.request_timeout_ms = 60_000);
-        let service = block_on(builder.data_dir(dir.path()).start_stored(Text)).unwrap();
+        let service = block_on(builder.shared_data_dir(dir.path()).start_stored(Text)).unwrap();
         block_on(service.handle().propose("first".to_owned())).unwrap();
 
         // The store is maintained every two seconds.

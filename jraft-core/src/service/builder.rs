@@ -93,6 +93,8 @@ pub struct RaftGroupBuilder {
     #[cfg(feature = "wal")]
     data_dir: Option<std::path::PathBuf>,
     #[cfg(feature = "wal")]
+    is_data_dir_shared: bool,
+    #[cfg(feature = "wal")]
     recover_from: Option<std::path::PathBuf>,
     #[cfg(feature = "wal")]
     may_be_restored: bool,
@@ -122,6 +124,8 @@ impl RaftGroupBuilder {
             logger: None,
             #[cfg(feature = "wal")]
             data_dir: None,
+            #[cfg(feature = "wal")]
+            is_data_dir_shared: false,
             #[cfg(feature = "wal")]
             recover_from: None,
             #[cfg(feature = "wal")]
@@ -191,10 +195,9 @@ impl RaftGroupBuilder {
 
     /// Stores the log, Raft metadata and snapshots in this directory, creating it if necessary.
     ///
-    /// Groups with the same [runtime](Self::runtime) and address can share a directory. They then
-    /// share one write-ahead log and its fsyncs, and all stop if it fails. The option
-    /// `log_dir_bytes` limits their total log size. Two members of one group cannot share a
-    /// directory, and neither can two runtimes.
+    /// The directory belongs to this group. The start fails if it holds only other groups, because
+    /// a mistyped name would otherwise look like a loss of all data. See
+    /// [`shared_data_dir`](Self::shared_data_dir) for a directory of several groups.
     ///
     /// With a custom [log engine](Self::log_engine), the snapshots are stored in
     /// `groups/<group>/snapshot`.
@@ -202,6 +205,17 @@ impl RaftGroupBuilder {
     pub fn data_dir(mut self, path: impl Into<std::path::PathBuf>) -> Self {
         self.data_dir = Some(path.into());
         self
+    }
+
+    /// Like [`data_dir`](Self::data_dir), for a directory that may hold other groups too.
+    ///
+    /// These groups need the same [runtime](Self::runtime) and address. They share one write-ahead
+    /// log and its fsyncs, and all stop if it fails. The option `log_dir_bytes` limits their total
+    /// log size. Two members of one group cannot share a directory, and neither can two runtimes.
+    #[cfg(feature = "wal")]
+    pub fn shared_data_dir(mut self, path: impl Into<std::path::PathBuf>) -> Self {
+        self.is_data_dir_shared = true;
+        self.data_dir(path)
     }
 
     /// Bootstraps a new group from a backup, after the old group was lost.
@@ -486,6 +500,7 @@ impl RaftGroupBuilder {
             #[cfg(feature = "wal")]
             data_dir: self.data_dir.map(|path| super::storages::DataDirPlan {
                 path: super::runtime::directories::DirPath::new(path),
+                is_shared: self.is_data_dir_shared,
                 recover_from: self.recover_from,
                 may_be_restored: self.may_be_restored,
                 has_store: self.hooks.on_open.is_some(),

@@ -49,7 +49,8 @@ pub enum StartError {
         /// The builder method that sets it.
         call: &'static str,
     },
-    /// The node's address or initial configuration is invalid.
+    /// The node's address, initial configuration or seeds are invalid, or its data directory
+    /// belongs to another node.
     #[error("cannot start {node}: {reason}")]
     Identity {
         /// The node.

@@ -43,6 +43,8 @@ impl Storages {
 #[cfg(feature = "wal")]
 pub(super) struct DataDirPlan {
     pub(super) path: DirPath,
+    /// Whether a new group may be added to other groups.
+    pub(super) is_shared: bool,
     /// A copied snapshot from which the group is initialized if it is new.
     pub(super) recover_from: Option<PathBuf>,
     /// Whether the group may have continued since it was restored from that snapshot.
@@ -57,7 +59,7 @@ impl Storages {
     /// a snapshot if that is requested.
     pub(super) async fn fill_from_directory(
         &mut self,
-        DataDirPlan { path, recover_from, may_be_restored, has_store }: DataDirPlan,
+        DataDirPlan { path, is_shared, recover_from, may_be_restored, has_store }: DataDirPlan,
         id: &NodeId,
         members: &Configuration,
         options: &NodeOptions,
@@ -79,6 +81,10 @@ impl Storages {
         }
 
         let engine = runtime.inner().directories.engine(&path, id, options, env, runtime).await?;
+        if !is_shared && let Err(error) = check_owner(&path, id, runtime, env).await {
+            engine.release().await;
+            return Err(error);
+        }
         let dir = engine.data_dir().expect("the engine of a directory must have that directory");
         self.snapshots.get_or_insert_with(|| Box::new(dir.snapshots(&id.group, env.log.clone())));
         if let Some(backup) = recover_from {
@@ -100,6 +106,26 @@ impl Storages {
         self.engine = Some(engine);
         Ok(())
     }
+}
+
+/// Fails if the directory at `path` holds groups, but not that of the node `id`.
+#[cfg(feature = "wal")]
+async fn check_owner(
+    path: &DirPath,
+    id: &NodeId,
+    runtime: &Runtime,
+    env: &Env,
+) -> Result<(), StartError> {
+    let stored = runtime.inner().directories.groups(path, env).await?;
+    let Some(owner) = stored.first().filter(|_| !stored.contains(&id.group)) else { return Ok(()) };
+    let reason = format!(
+        "its data directory {} holds the group {owner}, and not {}. A group cannot be renamed: \
+         correct the name, or use another directory. To keep several groups in this one, start \
+         them with `shared_data_dir`",
+        path.given.display(),
+        id.group
+    );
+    Err(StartError::Identity { node: id.clone(), reason })
 }
 
 #[cfg(feature = "wal")]
@@ -129,7 +155,7 @@ impl Runtime {
     ///     let builder = RaftGroupService::builder(group, "10.0.0.1:8081");
     ///     // Needed if the process stopped before the group's first election.
     ///     let builder = builder.initial_conf("10.0.0.1:8081,10.0.0.2:8081,10.0.0.3:8081");
-    ///     builder.runtime(&runtime).data_dir("data").start(M::default())
+    ///     builder.runtime(&runtime).shared_data_dir("data").start(M::default())
     /// });
     /// // Concurrent starts share their fsyncs.
     /// let services = futures_util::future::try_join_all(starts).await?;

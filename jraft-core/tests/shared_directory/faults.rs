@@ -133,7 +133,7 @@ fn flip_bit_in(host: &Host, text: &str) {
 
 async fn start_with_default_options(host: &Host, group: &str) -> RaftGroupService {
     let builder = RaftGroupService::builder(group, host.address).initial_conf(host.members);
-    builder.runtime(&host.runtime).data_dir(DIR).start(ByteCount::default()).await.unwrap()
+    builder.runtime(&host.runtime).shared_data_dir(DIR).start(ByteCount::default()).await.unwrap()
 }
 
 #[test]

@@ -89,7 +89,7 @@ impl Host {
         let builder = RaftGroupService::builder(group, self.address).initial_conf(self.members);
         builder
             .runtime(&self.runtime)
-            .data_dir(DIR)
+            .shared_data_dir(DIR)
             .configure(|options| options.election_timeout_ms = 300)
     }
 

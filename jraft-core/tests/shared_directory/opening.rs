@@ -45,7 +45,7 @@ fn all_spellings_of_new_directory_share_its_log() {
         let runtime = runtime_builder().transport(Arc::new(PipeNet::new()));
         let host = Host { runtime: runtime.build().unwrap(), ..Host::alone(SimDisk::new(1)) };
         let start = |(group, path)| {
-            host.builder(group).data_dir(root.path().join(path)).start(ByteCount::default())
+            host.builder(group).shared_data_dir(root.path().join(path)).start(ByteCount::default())
         };
         let paths = [("a", "real/x/data"), ("b", "link/./x/data/"), ("c", "link/x/../x/data")];
         let mut services = join_all(paths.map(start)).await;
@@ -88,7 +88,7 @@ fn rejects_second_member() {
         assert!(matches!(error, StartError::Duplicate(_)), "{error}");
         for group in ["g", "h"] {
             let builder = RaftGroupService::builder(group, "b:1").runtime(&host.runtime);
-            let error = builder.data_dir(DIR).start(ByteCount::default()).await.unwrap_err();
+            let error = builder.shared_data_dir(DIR).start(ByteCount::default()).await.unwrap_err();
             assert!(matches!(error, StartError::Identity { .. }), "{error}");
             assert!(error.to_string().contains("/data is in use by the member at a:1"), "{error}");
         }

@@ -11,7 +11,7 @@ async fn start_groups(key_hash: usize) -> TestResult {
         RaftGroupService::builder(format!("shard{number}"), "10.0.0.1:8081")
             .initial_conf("10.0.0.1:8081,10.0.0.2:8081,10.0.0.3:8081")
             .runtime(&runtime)
-            .data_dir("data")
+            .shared_data_dir("data")
             .start_app(Counter::default())
     });
     let shards = try_join_all(starts).await?;

@@ -187,7 +187,7 @@ async fn start(
     let mut builder = RaftGroupService::builder(name.clone(), PeerId::from(host.me.clone()))
         .runtime(&host.runtime)
         .listen(host.listen.to_string())
-        .data_dir(host.data.raft())
+        .shared_data_dir(host.data.raft())
         .options(host.options.clone());
     if let Some(Origin::Bootstrap { source: Source::Empty | Source::Backup(_), .. }) = origin {
         builder = builder.initial_conf(host.me.to_string()).bootstrap_on_request();

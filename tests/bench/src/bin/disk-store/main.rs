@@ -54,7 +54,7 @@ impl Arguments {
         Ok(RaftGroupService::builder(group, self.me.clone())
             .runtime(runtime)
             .initial_conf(self.peers.clone().unwrap_or_default())
-            .data_dir(&self.dir)
+            .shared_data_dir(&self.dir)
             .options(self.settings.apply_to(options)?))
     }
 }

@@ -85,7 +85,7 @@ async fn serve<S: Database, const RELEASE: u8>(args: &Arguments) -> Result {
     let builder = RaftGroupService::builder(GROUP, args.me.clone())
         .runtime(&runtime)
         .initial_conf(args.peers.clone())
-        .data_dir(&args.dir)
+        .shared_data_dir(&args.dir)
         .options(options);
     let service = builder.start_stored(Deposits::<S, RELEASE>::default()).await?;
     let handle = service.handle().clone();

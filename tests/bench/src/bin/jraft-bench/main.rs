@@ -113,7 +113,7 @@ async fn start(
             .log_engine(&SharedLogEngine::new(MemoryLogEngine::new()))
             .snapshot_storage(MemorySnapshotStorage::new())
     } else {
-        builder.data_dir(&args.data)
+        builder.shared_data_dir(&args.data)
     };
     let builder =
         if args.check_requests { builder.user_processor(|_| requests::Uppercase) } else { builder };

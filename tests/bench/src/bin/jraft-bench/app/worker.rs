@@ -179,7 +179,7 @@ pub(crate) async fn run(args: &WorkerArgs) -> Result<ExitCode> {
         }
         if args.setup.flood {
             let builder = RaftGroupService::builder("flood", me).initial_conf(args.peers.as_str());
-            flood = Some(Flood::start(builder.runtime(&runtime).data_dir(data)).await?);
+            flood = Some(Flood::start(builder.runtime(&runtime).shared_data_dir(data)).await?);
         }
     } else {
         let client = Client::new(&runtime, &args.peers)?;
@@ -223,7 +223,7 @@ async fn start_groups(
         let builder = if args.setup.memory {
             builder.log_engine(&memory_log).snapshot_storage(MemorySnapshotStorage::new())
         } else {
-            builder.data_dir(data)
+            builder.shared_data_dir(data)
         };
         match args.setup.sqlite {
             true => start_on_sqlite(builder).boxed_local(),
