@@ -28,7 +28,10 @@ impl World {
             let executor = self.executor.clone();
             let from = self.peers()[node].endpoint().clone();
             let delay_nanos = key.with(peer as u64).within(0, MAX_DELAY_MICROS) * 1000;
-            self.executor.schedule_after(delay_nanos, move || {
+            // A connection ends after the data that was sent on it.
+            let last_arrival = self.net.links.lock().last_arrival_between(node, peer);
+            let in_flight_nanos = (last_arrival + 1).saturating_sub(self.executor.now());
+            self.executor.schedule_after(delay_nanos.max(in_flight_nanos), move || {
                 // Every peer is notified. A peer that follows another leader ignores the call.
                 if executor.is_alive(pid) {
                     server.on_leader_disconnected(&from);

@@ -404,6 +404,11 @@ impl Links {
         (key.with(7).within(min_delay, max_delay) + tail) * 1000
     }
 
+    /// Returns when the last message from `from` to `to` arrives, if the link keeps their order.
+    pub(crate) fn last_arrival_between(&self, from: usize, to: usize) -> u64 {
+        self.link_arrivals[from * self.nodes + to]
+    }
+
     fn arrival_time(&mut self, header: MessageHeader, key: KeyedRng, now: u64) -> u64 {
         let extra_delay =
             self.interfaces[header.from].extra_delay + self.interfaces[header.to].extra_delay;
