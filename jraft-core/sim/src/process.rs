@@ -1,21 +1,31 @@
 //! Builds the runtime of a simulated process from its environment, its transport and its disk.
 //!
 //! A group's `world`, its restore phase and the world of a `cluster` all start their processes
-//! here. They differ in what they run on the runtime, and in what they observe.
+//! here, as does `life_cycle`. They differ in what they run and in what they observe.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use jraft_core::env::{Env, Spawner};
 use jraft_core::internal::RuntimeBuilderExt;
 use jraft_core::{Runtime, RuntimeBuilder};
-use jraft_spi::RuntimeOptions;
 use jraft_spi::rpc::RaftRpcFactory;
-use jraft_storage::sim_disk::SimDisk;
+use jraft_spi::{Endpoint, PeerId, RuntimeOptions};
+use jraft_storage::sim_disk::{Crash, SimDisk};
+use parking_lot::Mutex;
 
+use crate::checks::time_rate::START_WALL_NANOS;
 use crate::executor::env::process_env;
-use crate::executor::{Executor, ProcessId};
+use crate::executor::scheduler::Policy;
+use crate::executor::{Executor, ProcessId, panics};
+use crate::net::links::{Links, NetProfile};
+use crate::net::message::MessageNet;
 use crate::net::transport::Transport;
+use crate::rng::{KeyedRng, SimRng};
 use crate::timeline::Timeline;
+
+/// Identifies the random stream that decides which crashes leave their connections open.
+const SILENT_CRASH_STREAM: u64 = 0xc7a5;
 
 /// What a process uses of its host.
 pub(crate) struct Host<'a> {
@@ -24,6 +34,114 @@ pub(crate) struct Host<'a> {
     pub(crate) timeline: &'a Timeline,
     pub(crate) transport: &'a Transport,
     pub(crate) disk: &'a SimDisk,
+}
+
+/// Hosts with correct clocks, and the network between them. Host `n` has the address `m<n>:1`.
+pub(crate) struct Site {
+    pub(crate) executor: Arc<Executor>,
+    /// Holds the state of the links, which `transport` uses.
+    pub(crate) net: Arc<MessageNet>,
+    transport: Transport,
+    timeline: Timeline,
+    hosts: usize,
+}
+
+pub(crate) fn address(host: usize) -> Endpoint {
+    Endpoint::new(format!("m{host}"), 1)
+}
+
+impl Site {
+    /// Creates `hosts` hosts. With an even `seed`, they use bolt.
+    pub(crate) fn new(seed: u64, hosts: usize, rng: &mut SimRng) -> Self {
+        panics::install_hook();
+        let peers: Vec<_> = (0..hosts).map(address).map(PeerId::from).collect();
+        let executor = Executor::new(seed, hosts, Policy::Uniform);
+        for host in 0..hosts {
+            executor
+                .with_clock(Some(host), |clock, now| clock.set_wall_time(now, START_WALL_NANOS));
+        }
+
+        let profile = NetProfile {
+            delay: (100, rng.choose(&[1000, 20_000])),
+            reports_loss: rng.chance(500),
+            ..NetProfile::default()
+        };
+        let links = Arc::new(Mutex::new(Links::new(seed, hosts, profile)));
+        let timeline = Timeline::new(&peers);
+        let net = MessageNet::new(&executor, peers, links);
+        let transport = Transport::new(&net, /* uses_bolt */ seed.is_multiple_of(2));
+        Self { executor, net, transport, timeline, hosts }
+    }
+
+    /// Starts a process on `host`, and returns its runtime.
+    pub(crate) fn start(
+        &self,
+        host: usize,
+        disk: &SimDisk,
+        options: RuntimeOptions,
+        wrappers: &impl Wrappers,
+    ) -> Runtime {
+        let pid = self.executor.start(host);
+        let Self { executor, timeline, transport, .. } = self;
+        let host = Host { executor, timeline, transport, disk };
+        host.runtime_builder(pid, options, wrappers).build().expect("the options are valid")
+    }
+
+    /// Stops the process on `host`, which loses its unsynced writes. `owned` is what the caller has
+    /// kept of that process.
+    pub(crate) fn crash(&self, host: usize, disk: &SimDisk, owned: impl Sized) {
+        let Some(pid) = self.executor.pid(host) else { return };
+        self.executor.stop(host);
+        if self.is_crash_silent(pid) {
+            self.net.links.lock().powered_off.insert(pid);
+        }
+        disk.crash(Crash::LoseUnsynced);
+        let tasks = self.executor.take_tasks_of_dead_processes();
+        drop(owned);
+        drop(tasks);
+    }
+
+    /// Returns whether the crash of `pid` leaves its connections open, as a power failure does, so
+    /// that its peers notice only timeouts. This applies to half of the crashes on bolt.
+    fn is_crash_silent(&self, pid: ProcessId) -> bool {
+        let key = KeyedRng::new(self.executor.seed, SILENT_CRASH_STREAM);
+        matches!(self.transport, Transport::Bolt(_))
+            && key.with(pid.node as u64).with(pid.epoch).chance(500)
+    }
+
+    /// Cuts or restores the links between `side` and all other hosts.
+    pub(crate) fn set_partition(&self, side: &[usize], is_cut: bool) {
+        let mut links = self.net.links.lock();
+        for other in (0..self.hosts).filter(|host| !side.contains(host)) {
+            for host in side {
+                links.set_cut(*host, other, is_cut);
+                links.set_cut(other, *host, is_cut);
+            }
+        }
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        Duration::from_nanos(self.executor.now())
+    }
+
+    pub(crate) fn run_for(&self, time: Duration) {
+        let end = (self.now() + time).as_nanos() as u64;
+        while self.executor.now() < end {
+            self.executor.step(end);
+        }
+    }
+
+    /// Returns the log messages of all hosts. Those of no host count as the last one's.
+    pub(crate) fn log(&self) -> String {
+        let (_, lines) = self.timeline.lines();
+        lines
+            .into_iter()
+            .map(|line| {
+                let seconds = line.at as f64 / 1e9;
+                format!("{seconds:8.3} m{} {}\n", line.node.unwrap_or(self.hosts - 1), line.text)
+            })
+            .collect()
+    }
 }
 
 /// Lets a world wrap parts of a process, to observe or change them. By default, nothing is wrapped.

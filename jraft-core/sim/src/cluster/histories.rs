@@ -31,7 +31,7 @@ use crate::checks::log_matching::LogMatching;
 use crate::executor::Executor;
 
 /// The checks of all histories. They report a violation to the executor.
-pub(super) struct Histories {
+pub(crate) struct Histories {
     executor: Arc<Executor>,
     by_group_and_history_id: Mutex<BTreeMap<(GroupId, u64), History>>,
 }
@@ -45,13 +45,13 @@ struct History {
 }
 
 impl Histories {
-    pub(super) fn new(executor: &Arc<Executor>) -> Arc<Self> {
+    pub(crate) fn new(executor: &Arc<Executor>) -> Arc<Self> {
         Arc::new(Self { executor: Arc::clone(executor), by_group_and_history_id: Mutex::default() })
     }
 
     /// Checks a member on `machine`, whose current status is `status`. Must not be called during a
     /// poll, in which the member may hold the lock on its state.
-    pub(super) fn check_member(&self, machine: usize, member: &Node, status: &NodeStatus) {
+    pub(crate) fn check_member(&self, machine: usize, member: &Node, status: &NodeStatus) {
         self.check(&status.group, status.history_id, |history| {
             if status.role.is_leader_like() {
                 history.election_safety.check_leader(machine, status.term)?;
@@ -65,7 +65,7 @@ impl Histories {
     }
 
     /// Returns a transport that checks the requests which `machine` sends through `inner`.
-    pub(super) fn observe_transport(
+    pub(crate) fn observe_transport(
         self: &Arc<Self>,
         machine: usize,
         inner: Arc<dyn RaftRpcFactory>,

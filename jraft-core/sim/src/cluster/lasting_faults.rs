@@ -73,17 +73,17 @@ impl<S: Sharded> World<S> {
             LastingFault::Crash(node) if is_active => self.crash(node),
             LastingFault::Crash(node) => self.start(node),
             LastingFault::OneWayLink { from, to } => {
-                self.net.links.lock().set_cut(from, to, is_active)
+                self.site.net.links.lock().set_cut(from, to, is_active)
             }
             LastingFault::Slow(node) if is_active => self.slow.push(node),
             LastingFault::Slow(node) => {
                 self.slow.retain(|slow| *slow != node);
-                self.executor.resume(node);
+                self.site.executor.resume(node);
             }
             LastingFault::HungDisk(node) if is_active => {
-                self.executor.stall_disk(node);
+                self.site.executor.stall_disk(node);
             }
-            LastingFault::HungDisk(node) => self.executor.resume_disk(node),
+            LastingFault::HungDisk(node) => self.site.executor.resume_disk(node),
             LastingFault::ZoneOutage(ref zone) => self.set_partition(zone, is_active),
         }
     }

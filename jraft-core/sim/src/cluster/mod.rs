@@ -5,7 +5,7 @@
 //! `observer` and `outages`, for the cluster.
 
 mod disaster;
-mod histories;
+pub(crate) mod histories;
 mod lasting_faults;
 mod observer;
 mod operator;

@@ -260,7 +260,7 @@ impl<S: Sharded> World<S> {
         let runtimes = self.members.iter().flat_map(|node| &self.machines[*node].runtime);
         let replicas: usize = runtimes.map(|runtime| runtime.nodes().len()).sum();
         // Guarantee: surviving the loss of a zone needs "at least three zones"
-        // (`tasks/cluster/README.md`).
+        // (`tasks/create.md`).
         let permanent_problem =
             self.must_have_quorum_in_zone().then_some(ProblemKind::QuorumInZone);
         let has_converged =

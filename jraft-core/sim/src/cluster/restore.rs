@@ -53,9 +53,10 @@ impl<S: Sharded> World<S> {
     /// Makes a machine handle the requests of backups late for a while. Its shards keep serving.
     pub(super) fn delay_backups_on(&mut self, node: usize) {
         self.note(format_args!("delay the backup on m{node}"));
-        self.executor.slow_down(node, "backup", SLOW_STEP_MICROS);
-        let executor = Arc::clone(&self.executor);
-        self.executor
+        self.site.executor.slow_down(node, "backup", SLOW_STEP_MICROS);
+        let executor = Arc::clone(&self.site.executor);
+        self.site
+            .executor
             .schedule_after(SLOW_PERIOD_NANOS, move || executor.slow_down(node, "backup", 0));
     }
 

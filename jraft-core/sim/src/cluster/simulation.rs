@@ -103,11 +103,12 @@ impl<S: Sharded> ClusterSim<S> {
             jraft_tripwire::seed_hash_maps(seed);
             let mut world = World::<S>::new(seed, self.workload.clone());
             match script(&mut world) {
-                Ok(()) => {
-                    Ok(Summary { seconds: world.now().as_secs(), digest: world.executor.digest() })
-                }
+                Ok(()) => Ok(Summary {
+                    seconds: world.now().as_secs(),
+                    digest: world.site.executor.digest(),
+                }),
                 Err(violation) => {
-                    Err(Failure { violation, steps: world.steps.join("\n"), log: world.log() })
+                    Err(Failure { violation, steps: world.steps.join("\n"), log: world.site.log() })
                 }
             }
         };

@@ -118,7 +118,7 @@ fn even_seeds_run_over_bolt() {
     // Both transports count what they send, but only the one without bolt sees Raft requests.
     run(1, |world| {
         world.create(3, 2)?;
-        assert_ne!(world.net.links.lock().stats.requests, [0; 7]);
+        assert_ne!(world.site.net.links.lock().stats.requests, [0; 7]);
         Ok(())
     });
     run(2, |world| {
@@ -126,7 +126,7 @@ fn even_seeds_run_over_bolt() {
         world.lose(&[0, 1]);
         world.recover(&[0, 1])?;
         world.converge()?;
-        let stats = world.net.links.lock().stats;
+        let stats = world.site.net.links.lock().stats;
         assert!(stats.sent > 1000 && stats.requests == [0; 7], "{stats:?}");
         Ok(())
     });
@@ -417,8 +417,8 @@ fn replica_with_data_from_before_two_recoveries_starts_again() {
 fn crash_joining_machine_at(world: &mut World<Ledger>, history: Option<u64>) -> usize {
     let joining = world.join();
     let deadline = (world.now() + Duration::from_secs(60)).as_nanos() as u64;
-    while history_of_shard(world, joining).is_none() && world.executor.now() < deadline {
-        world.executor.step(deadline);
+    while history_of_shard(world, joining).is_none() && world.site.executor.now() < deadline {
+        world.site.executor.step(deadline);
     }
     assert_eq!(history_of_shard(world, joining), history);
     world.crash(joining);

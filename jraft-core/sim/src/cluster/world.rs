@@ -10,10 +10,9 @@ use futures_util::future::join;
 use jraft_cluster::placement::Settings;
 use jraft_cluster::{BoxError, Cluster, ClusterClient, Error, Sharded};
 use jraft_core::env::{BoxFuture, Env, SpawnTarget, Spawner};
-use jraft_core::members::Endpoint;
-use jraft_core::{LogId, NodeOptions, PeerId, Runtime};
+use jraft_core::{LogId, NodeOptions, Runtime};
 use jraft_spi::rpc::RaftRpcFactory;
-use jraft_storage::sim_disk::{Crash, SimDisk};
+use jraft_storage::sim_disk::SimDisk;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::sync::RwLock;
@@ -21,21 +20,13 @@ use tokio::sync::RwLock;
 use super::histories::Histories;
 use super::observer::Observer;
 use super::outages::Outages;
-use crate::checks::time_rate::START_WALL_NANOS;
-use crate::executor::scheduler::Policy;
-use crate::executor::{Executor, ProcessId, panics};
-use crate::net::links::{Links, NetProfile};
-use crate::net::message::MessageNet;
-use crate::net::transport::Transport;
-use crate::process::{Host, Wrappers};
-use crate::rng::{KeyedRng, SimRng};
-use crate::timeline::Timeline;
+pub(super) use crate::process::address;
+use crate::process::{Site, Wrappers};
+use crate::rng::SimRng;
 
 /// The number of addresses for machines. It is also the index of the operator's host.
 pub(super) const MACHINES: usize = 10;
 const TICK: Duration = Duration::from_millis(100);
-/// Identifies the random stream that decides which crashes leave their connections open.
-const SILENT_CRASH_STREAM: u64 = 0xc7a5;
 
 /// The error is a violation.
 pub(super) type Check<T = ()> = Result<T, String>;
@@ -100,11 +91,7 @@ impl Machine {
 }
 
 pub(super) struct World<S: Sharded> {
-    pub(super) executor: Arc<Executor>,
-    /// Holds the state of the links, which `transport` uses.
-    pub(super) net: Arc<MessageNet>,
-    transport: Transport,
-    timeline: Timeline,
+    pub(super) site: Site,
     pub(super) rng: SimRng,
     pub(super) machines: Vec<Machine>,
     /// The machines of which the operator wants the cluster to consist.
@@ -130,10 +117,6 @@ pub(super) struct World<S: Sharded> {
     faulty: Option<usize>,
 }
 
-pub(super) fn address(machine: usize) -> Endpoint {
-    Endpoint::new(format!("m{machine}"), 1)
-}
-
 /// Returns the addresses of `machines`, separated by commas.
 pub(super) fn seeds(machines: &[usize]) -> String {
     machines.iter().map(|machine| address(*machine).to_string()).collect::<Vec<_>>().join(",")
@@ -141,32 +124,11 @@ pub(super) fn seeds(machines: &[usize]) -> String {
 
 impl<S: Sharded> World<S> {
     pub(super) fn new(seed: u64, workload: Workload<S::Api>) -> Self {
-        panics::install_hook();
         let mut rng = SimRng::new(seed, "cluster");
-        let peers: Vec<_> = (0..=MACHINES).map(address).map(PeerId::from).collect();
-        let executor = Executor::new(seed, peers.len(), Policy::Uniform);
-        for node in 0..peers.len() {
-            executor
-                .with_clock(Some(node), |clock, now| clock.set_wall_time(now, START_WALL_NANOS));
-        }
-
-        let profile = NetProfile {
-            delay: (100, rng.choose(&[1000, 20_000])),
-            reports_loss: rng.chance(500),
-            ..NetProfile::default()
-        };
-        let links = Arc::new(Mutex::new(Links::new(seed, peers.len(), profile)));
-        let timeline = Timeline::new(&peers);
-        let net = MessageNet::new(&executor, peers, links);
-        // Any two consecutive seeds cover both transports.
-        let uses_bolt = seed.is_multiple_of(2);
-
+        let site = Site::new(seed, MACHINES + 1, &mut rng);
         let mut world = Self {
-            timeline,
-            transport: Transport::new(&net, uses_bolt),
-            net,
-            histories: Histories::new(&executor),
-            executor,
+            histories: Histories::new(&site.executor),
+            site,
             machines: (0..=MACHINES).map(|_| Machine::new(rng.below(u64::MAX))).collect(),
             rng,
             members: Vec::new(),
@@ -188,35 +150,17 @@ impl<S: Sharded> World<S> {
     }
 
     pub(super) fn now(&self) -> Duration {
-        Duration::from_nanos(self.executor.now())
+        self.site.now()
     }
 
     pub(super) fn note(&mut self, step: impl std::fmt::Display) {
         self.steps.push(format!("{:8.1} s  {step}", self.now().as_secs_f64()));
     }
 
-    pub(super) fn log(&self) -> String {
-        let (_, lines) = self.timeline.lines();
-        lines
-            .into_iter()
-            .map(|line| {
-                let seconds = line.at as f64 / 1e9;
-                format!("{seconds:8.3} m{} {}\n", line.node.unwrap_or(MACHINES), line.text)
-            })
-            .collect()
-    }
-
     pub(super) fn start_runtime(&mut self, node: usize) -> Runtime {
-        let pid = self.executor.start(node);
-        let host = Host {
-            executor: &self.executor,
-            timeline: &self.timeline,
-            transport: &self.transport,
-            disk: &self.machines[node].disk,
-        };
         let wrappers = MachineWrappers { machine: node, histories: &self.histories };
-        let builder = host.runtime_builder(pid, options().runtime, &wrappers);
-        let runtime = builder.build().expect("the options are valid");
+        let runtime =
+            self.site.start(node, &self.machines[node].disk, options().runtime, &wrappers);
         self.machines[node].runtime.insert(runtime).clone()
     }
 
@@ -265,7 +209,7 @@ impl<S: Sharded> World<S> {
     ) -> impl FnOnce(ClusterClient<S::Api>) -> BoxFuture<'static, ()> + use<S> {
         let client = Arc::clone(&self.workload.client);
         let pause = Arc::clone(&self.clients);
-        let executor = Arc::clone(&self.executor);
+        let executor = Arc::clone(&self.site.executor);
         let mut rng = SimRng::new(self.rng.below(u64::MAX), "client");
         move |cluster| {
             Box::pin(async move {
@@ -280,24 +224,9 @@ impl<S: Sharded> World<S> {
 
     /// Stops a machine, which loses its unsynced writes.
     pub(super) fn crash(&mut self, node: usize) {
-        let Some(pid) = self.executor.pid(node) else { return };
-        self.executor.stop(node);
+        let Some(runtime) = self.machines[node].runtime.take() else { return };
         self.note(format_args!("stop m{node}"));
-        if self.is_crash_silent(pid) {
-            self.net.links.lock().powered_off.insert(pid);
-        }
-        self.machines[node].disk.crash(Crash::LoseUnsynced);
-        let tasks = self.executor.take_tasks_of_dead_processes();
-        self.machines[node].runtime = None;
-        drop(tasks);
-    }
-
-    /// Returns whether the crash of `pid` leaves its connections open, as a power failure does, so
-    /// that its peers notice only timeouts. This applies to half of the crashes on bolt.
-    fn is_crash_silent(&self, pid: ProcessId) -> bool {
-        let key = KeyedRng::new(self.executor.seed, SILENT_CRASH_STREAM);
-        matches!(self.transport, Transport::Bolt(_))
-            && key.with(pid.node as u64).with(pid.epoch).chance(500)
+        self.site.crash(node, &self.machines[node].disk, runtime);
     }
 
     /// Gives a machine an empty disk, and returns the old one.
@@ -310,20 +239,14 @@ impl<S: Sharded> World<S> {
     /// Cuts or restores the links between `side` and all other hosts.
     pub(super) fn set_partition(&mut self, side: &[usize], is_cut: bool) {
         self.note(format_args!("{} {side:?}", if is_cut { "cut off" } else { "reconnect" }));
-        let mut links = self.net.links.lock();
-        for other in (0..=MACHINES).filter(|host| !side.contains(host)) {
-            for node in side {
-                links.set_cut(*node, other, is_cut);
-                links.set_cut(other, *node, is_cut);
-            }
-        }
+        self.site.set_partition(side, is_cut);
     }
 
     /// Ends the current fault, or injects the next one.
     fn change_fault(&mut self) {
         if let Some(node) = self.faulty.take() {
-            self.executor.resume(node);
-            if self.net.links.lock().is_cut(node, MACHINES) {
+            self.site.executor.resume(node);
+            if self.site.net.links.lock().is_cut(node, MACHINES) {
                 self.set_partition(&[node], /* is_cut */ false);
             }
             self.start(node);
@@ -334,7 +257,7 @@ impl<S: Sharded> World<S> {
                 0 => self.set_partition(&[node], /* is_cut */ true),
                 1 => {
                     self.note(format_args!("pause m{node}"));
-                    self.executor.pause(node);
+                    self.site.executor.pause(node);
                 }
                 _ => self.crash(node),
             }
@@ -350,15 +273,12 @@ impl<S: Sharded> World<S> {
     fn tick(&mut self) -> Check {
         for node in &self.slow {
             if self.now().subsec_millis() < TICK.subsec_millis() {
-                self.executor.resume(*node);
+                self.site.executor.resume(*node);
             } else {
-                self.executor.pause(*node);
+                self.site.executor.pause(*node);
             }
         }
-        let end = (self.now() + TICK).as_nanos() as u64;
-        while self.executor.now() < end {
-            self.executor.step(end);
-        }
+        self.site.run_for(TICK);
         if self.rng.chance(50) || self.now() >= self.faults_until {
             self.change_fault();
         }
@@ -372,11 +292,11 @@ impl<S: Sharded> World<S> {
                 statuses.push(status);
             }
         }
-        self.outages.observe(&statuses, Duration::from_nanos(end));
-        self.observer.check(statuses.into_iter(), Duration::from_nanos(end))?;
+        self.outages.observe(&statuses, self.now());
+        self.observer.check(statuses.into_iter(), self.now())?;
         // This includes the panics that the library catches, such as those of a leader's task.
-        self.executor.report_panic();
-        self.executor.violation().map_or(Ok(()), Err)
+        self.site.executor.report_panic();
+        self.site.executor.violation().map_or(Ok(()), Err)
     }
 
     /// Stops the machines whose process has ended, and checks their reasons (`machine_exit`).
@@ -439,7 +359,7 @@ impl<S: Sharded> Drop for World<S> {
         for node in 0..=MACHINES {
             self.crash(node);
         }
-        self.executor.clear();
+        self.site.executor.clear();
     }
 }
 
