@@ -71,8 +71,8 @@ pub(crate) fn if_not_member(node: &NodeStatus) -> Option<Rejection> {
     }
     let message = if conf.is_empty() {
         format!(
-            "{local_id} is not a member of any group yet: add it with `jraft-admin add`, or start \
-             it with an initial configuration to create a group"
+            "{local_id} is not a member of any group yet: create the group with `jraft-admin \
+             init`, or wait until this node has joined or is added"
         )
     } else {
         format!("{local_id} is not a member of group {}; the members are {conf}", node.group)
@@ -114,7 +114,7 @@ mod tests {
         let describe = |node: &NodeStatus| {
             from_local_status(Status::new(RaftError::EPERM, "Is not leader."), node).to_string()
         };
-        assert!(describe(&node).starts_with("a:1 is not a member of any group yet: add it"));
+        assert!(describe(&node).starts_with("a:1 is not a member of any group yet: create"));
         node.conf = "b:1,c:1".parse().unwrap();
         assert_eq!(describe(&node), "a:1 is not a member of group g; the members are b:1,c:1");
         node.conf = "a:1,b:1".parse().unwrap();

@@ -29,6 +29,7 @@ mod reads;
 mod recovery;
 mod removed_files;
 mod restart;
+mod seeds;
 mod shared_directory;
 mod slow_disks;
 mod snapshot_file_meta;

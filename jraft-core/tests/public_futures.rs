@@ -101,6 +101,7 @@ fn every_public_future_runs_without_tokio() {
         StatusWatch::changed(&mut watch);
         StatusWatch::until(&mut watch, |_| true);
         RaftGroupService::stopped(&leader);
+        RaftGroupService::init(&leader);
         RaftGroupService::shutdown(leader);
         RaftGroupService::destroy(raw);
         Runtime::shutdown(&runtime);
@@ -189,6 +190,7 @@ fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
         CliService::get_alive_learners(cli, group, conf);
         CliService::check_hash(cli, group, conf);
         CliService::snapshot(cli, group, peer);
+        CliService::init(cli, group, conf);
         CliService::add_peer(cli, group, conf, peer);
         CliService::remove_peer(cli, group, conf, peer);
         CliService::change_peers(cli, group, conf, peers);

@@ -147,7 +147,7 @@ fn groups_share_port_with_or_without_sharing_directory() {
         let start = |group: &str, dir_name: &str| {
             let builder =
                 RaftGroupService::builder(group, address.as_str()).initial_conf(address.as_str());
-            let builder = builder.runtime(&runtime).data_dir(dir.path().join(dir_name));
+            let builder = builder.runtime(&runtime).shared_data_dir(dir.path().join(dir_name));
             builder.options(test_options()).start(Sum::default())
         };
         let first = start("g", "one").await.unwrap();

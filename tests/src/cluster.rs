@@ -110,7 +110,7 @@ pub fn start_on(
     options: &NodeOptions,
 ) -> Result<(RaftGroupService, History), StartError> {
     let history = History::default();
-    let builder = RaftGroupService::builder(group, me).data_dir(data).runtime(runtime);
+    let builder = RaftGroupService::builder(group, me).shared_data_dir(data).runtime(runtime);
     let builder = builder.options(options.clone());
     let builder = if peers.is_empty() { builder } else { builder.initial_conf(peers) };
     let has_snapshots = options.snapshot_interval_secs > 0;

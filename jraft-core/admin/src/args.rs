@@ -127,6 +127,9 @@ pub(crate) enum Command {
     /// Show whether everything serves, and what is wrong. Exits with 0 only if all is healthy
     #[command(long_about = STATUS)]
     Status,
+    /// Create a group, once, on the members that were started with seeds
+    #[command(long_about = INIT)]
+    Init,
     /// Check that a process can be stopped without the loss of a quorum
     #[command(long_about = CAN_RESTART)]
     CanRestart {
@@ -262,7 +265,7 @@ pub(crate) enum GroupCommand {
         #[arg(long)]
         alive: bool,
     },
-    /// Add a voter. Start its node first, with an empty configuration
+    /// Add a voter. Start its node first, with an empty configuration. One with seeds adds itself
     Add {
         /// The new voter
         #[arg(value_parser = parse_peer)]
@@ -410,6 +413,20 @@ shard 3. Otherwise the members of the group follow, or the processes of several 
 
 The status page and the metrics show the same verdict. To pace a rolling restart, use `can-restart`.";
 
+const INIT: &str = "\
+Create a group, once, on the members that were started with seeds
+
+Members with seeds never create a group by themselves, so that one with an empty disk cannot start a
+second one. Start them all, and then run:
+
+  jraft-admin 127.0.0.1:8081 init
+
+The first members are those in PEERS and their seeds. Any other member then joins by itself. The
+command waits up to 20 s for all seeds, and refuses if one of them has the group or does not respond.
+
+Without --group, it creates each group for which those processes wait. For a sharded cluster, use
+`cluster init`.";
+
 const CAN_RESTART: &str = "\
 Check that a process can be stopped without the loss of a quorum
 
@@ -523,6 +540,7 @@ Exit status:
 
 Examples:
   export JRAFT_PEERS=127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
+  jraft-admin init                                     (create a group, once)
   jraft-admin status                                   (find what is wrong)
   jraft-admin why --since 15m                          (explain the last elections)
   jraft-admin top

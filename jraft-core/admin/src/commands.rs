@@ -39,6 +39,7 @@ impl Admin {
             Command::Status | Command::Cluster(ClusterCommand::Status) => {
                 self.wait_until_healthy().await
             }
+            Command::Init => self.init().await,
             Command::CanRestart { address } => self.can_restart(address.as_ref()).await,
             Command::Completions { shell } => Ok(completions(*shell)),
             Command::Groups(filter) => self.list_groups(filter).await,

@@ -7,6 +7,7 @@ mod backup;
 mod cluster;
 mod cluster_status;
 mod commands;
+mod init;
 mod members;
 mod output;
 mod progress;

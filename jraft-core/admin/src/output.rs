@@ -46,8 +46,8 @@ impl Output {
     pub(crate) fn voters_after_change(voters: &[PeerId]) -> Self {
         let list: Vec<String> = voters.iter().map(PeerId::to_string).collect();
         let hint = format!(
-            "If a start command still has the old members as its initial configuration, omit \
-             that list, or change it to {}.",
+            "If seeds, PEERS or an initial configuration still name a former member, update them. \
+             The voters are {}.",
             list.join(",")
         );
         Self { hint: Some(hint), ..Self::peers("peers", voters) }

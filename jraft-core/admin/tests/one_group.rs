@@ -210,6 +210,39 @@ fn status_shows_versions_and_whether_rollback_is_possible() {
     block_on(second.shutdown()).unwrap();
 }
 
+#[test]
+fn init_creates_group_once_and_status_names_lost_voter() {
+    let (world, dir) = (World::with_tcp(), tempfile::tempdir().unwrap());
+    let addresses: [String; 3] = world.addresses();
+    let start = |me: &String| {
+        let builder = RaftGroupService::builder("unit", &**me).seeds(addresses[..2].join(","));
+        let builder = builder.data_dir(dir.path().join(me.replace(':', "-")));
+        let builder = builder.listen(me.replace("localhost", "127.0.0.1"));
+        block_on(builder.runtime(&world.runtime().build().unwrap()).start_app(Number::<1>(0)))
+    };
+    let mut members: Vec<_> = addresses.iter().map(|me| start(me).unwrap()).collect();
+    let admin = Admin { peers: addresses.join(",") };
+    let (exit, status, _) = admin.run(&["status"]);
+    assert!(exit == 1 && status.contains("jraft-admin init"), "{status}");
+
+    let created = process::run(admin_command().args([&addresses[0], "init"]));
+    let out = String::from_utf8_lossy(&created.stdout);
+    assert!(created.status.success() && out.starts_with("created the group unit"), "{out}");
+    let (exit, status, _) = admin.run(&["status", "--wait=120"]);
+    assert!(exit == 0 && status.contains("3 of 3 members"), "{status}");
+    let (exit, _, error) = admin.run(&["init"]);
+    assert!(exit == 1 && error.contains("the group exists"), "{error}");
+
+    block_on(members.pop().unwrap().shutdown()).unwrap();
+    let command = format!("`jraft-admin -g unit remove {}`", addresses[2]);
+    world.until("the status names the command", || admin.run(&["status"]).1.contains(&command));
+
+    // With an empty directory and another name for its address, it would be listed twice.
+    let renamed = start(&addresses[2].replace("127.0.0.1", "localhost")).unwrap();
+    let error = block_on(renamed.stopped()).to_string();
+    assert!(error.contains(&format!("lists this process as {}", addresses[2])), "{error}");
+}
+
 /// Starts a member of the group `peers` in `dir`, from `backup` if there is one.
 fn start_number_member(
     world: &World,

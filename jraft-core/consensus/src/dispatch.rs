@@ -100,13 +100,15 @@ impl NodeState {
             Event::Transfer { target, timeout, cause, responder } => {
                 self.on_transfer(target, timeout, cause, responder, step);
             }
-            Event::ChangeMembers(change, responder) => {
-                self.on_change_members(&change, responder, step)
-            }
+            Event::ChangeMembers(change, caller) => self.on_change_members(&change, caller, step),
             Event::CancelChange(responder) => responder.respond(self.on_cancel_change(step), step),
             Event::ResetPeers(conf, responder) => {
                 responder.respond(self.on_reset_peers(conf, step), step)
             }
+            Event::Init { members, incarnation, responder } => {
+                responder.respond(self.on_init(members, incarnation, step), step)
+            }
+            Event::Join(progress) => self.on_join_progress(progress),
         }
     }
 

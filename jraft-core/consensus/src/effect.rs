@@ -324,7 +324,7 @@ impl FsmNotice {
 #[derive(Debug)]
 pub enum Write {
     /// The term, the vote and the other metadata.
-    Meta(RaftMeta),
+    Meta(Box<RaftMeta>),
     /// An append, a truncation or a reset of the log.
     Log(LogChange),
 }

@@ -23,6 +23,7 @@ use super::election::handover::fitness::RoundTrips;
 use super::health::FsmMethod;
 use super::ids::{JobId, Version, WriteId};
 use super::log::LogShare;
+use super::membership::join::JoinProgress;
 use super::snapshot::SnapshotPurpose;
 use super::snapshot::activity::SaveActivity;
 use crate::node_status::Halted;
@@ -165,4 +166,15 @@ pub enum Event {
     CancelChange(Responder),
     /// A request to force a configuration without consensus, after the quorum was lost for good.
     ResetPeers(Configuration, Responder),
+    /// A request to create a group, for a node that has seeds.
+    Init {
+        /// The voters and learners, all of which get this request.
+        members: Configuration,
+        /// The incarnation that this node must have.
+        incarnation: u64,
+        /// Receives success once this node takes part in the bootstrap.
+        responder: Responder,
+    },
+    /// This node has asked the leader about its membership, or has failed to.
+    Join(JoinProgress),
 }

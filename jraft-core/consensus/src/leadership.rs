@@ -192,6 +192,7 @@ impl Leadership {
             is_joining || is_member(conf, peer)
         });
         self.reports.retain(|peer| self.replicators.contains_key(peer));
+        self.incarnations.retain(|peer| self.replicators.contains_key(peer));
         self.log_hash_check.retain(|peer| self.replicators.contains_key(peer));
     }
 

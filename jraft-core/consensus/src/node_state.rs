@@ -109,7 +109,14 @@ impl NodeState {
         Self {
             election: ElectionState::new(&setup, &conf, now),
             persist,
-            membership: MembershipState { initial_conf, forced_conf: meta.forced_conf.clone() },
+            membership: MembershipState {
+                initial_conf,
+                forced_conf: meta.forced_conf.clone(),
+                confirmed_as: meta.confirmed_as.clone(),
+                listens_until: MonoTime::default(),
+                join_problem: None,
+                is_join_refused: false,
+            },
             data: DataState::new(&meta, directory_id, lost_database),
             shared: SharedState::default(),
             read: ReadState::new(meta.longest_lease_ms, now),
@@ -447,7 +454,7 @@ impl NodeState {
 
         if commits_conf {
             self.adopt_committed_history_id();
-            self.clear_lost_data_if_readmitted(step);
+            self.adopt_committed_membership(step);
             self.on_conf_committed(step);
         }
     }

@@ -143,10 +143,33 @@ pub enum Reason {
     #[error("the configuration was forced by reset-peers")]
     ResetPeers,
     #[error(
-        "the leader {0} of another group with this name counts this node as a voter. This node has \
-         probably lost its data, and founded a second group. See docs/tasks/group/split-brain.md"
+        "the member {0} of another group with this name counts this node as a voter. This node has \
+         probably lost its data, and created a second group. See docs/tasks/group/split-brain.md"
     )]
     VoterOfOtherGroup(PeerId),
+
+    // Creating and joining a group with seeds.
+    #[error("the group exists: {0} is or was one of its members")]
+    GroupExists(PeerId),
+    #[error("the old address {0} still responds to the leader")]
+    OldAddressResponds(PeerId),
+    #[error(
+        "{0} has the data directory of {1}, but is the address of another member. Start it at its \
+         old address or at an unused one. If that other member is lost, remove {0} instead"
+    )]
+    AddressInUse(PeerId, PeerId),
+    #[error(
+        "the leader {0} was started without seeds, so only an operator can change the members. See \
+         docs/tasks/group/replace-member.md"
+    )]
+    LeaderWithoutSeeds(PeerId),
+    #[error(
+        "while the voter {0} is unavailable, the quorum would depend on a new member. Bring that \
+         voter back. If it is lost, remove it with `jraft-admin remove`"
+    )]
+    VoterUnavailable(PeerId),
+    #[error("{0} is being repaired")]
+    BeingRepaired(PeerId),
 
     // Failure and shutdown.
     #[error("{0}")]
@@ -265,16 +288,10 @@ impl Reason {
     /// SOFAJRaft also uses `EHIGHERTERMRESPONSE` for a vote request with a higher term.
     const fn error_code(&self) -> RaftError {
         match self {
-            Self::Started
-            | Self::SingleVoter
-            | Self::PreVoteWon
-            | Self::TimeoutNow
-            | Self::ElectionRetry
-            | Self::Elected => RaftError::SUCCESS,
-            Self::LeaderLost(_)
-            | Self::LeaderExited(_)
-            | Self::Campaigning
-            | Self::QuorumLost { .. } => RaftError::ERAFTTIMEDOUT,
+            Self::Started | Self::SingleVoter | Self::PreVoteWon => RaftError::SUCCESS,
+            Self::TimeoutNow | Self::ElectionRetry | Self::Elected => RaftError::SUCCESS,
+            Self::LeaderLost(_) | Self::LeaderExited(_) => RaftError::ERAFTTIMEDOUT,
+            Self::Campaigning | Self::QuorumLost { .. } => RaftError::ERAFTTIMEDOUT,
             Self::VotedFor(_) => RaftError::EVOTEFORCANDIDATE,
             Self::HigherTermRequest(_) => RaftError::EHIGHERTERMREQUEST,
             Self::HigherTermResponse(_) | Self::HigherTermVote(_) => RaftError::EHIGHERTERMRESPONSE,
@@ -314,7 +331,12 @@ impl Reason {
             | Self::InitialConfMismatch(_)
             | Self::InvalidChange(_)
             | Self::DirectoryOfVoter(..)
+            | Self::AddressInUse(..)
+            | Self::LeaderWithoutSeeds(_)
             | Self::InstallingNewerSnapshot => RaftError::EINVAL,
+            Self::GroupExists(_) => RaftError::EEXISTS,
+            Self::OldAddressResponds(_) | Self::BeingRepaired(_) => RaftError::EBUSY,
+            Self::VoterUnavailable(_) => RaftError::EBUSY,
             Self::ConditionFailed(_) => RaftError::ESTALE,
             Self::HistoryIdMismatch(..) => HISTORY_ID_MISMATCH,
             Self::InstallRetried => RaftError::EINTR,

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use jraft_spi::metrics::HistogramSnapshot;
-use jraft_spi::{HistoryId, LogId, LogIndex, PeerId};
+use jraft_spi::{Endpoint, HistoryId, LogId, LogIndex, PeerId};
 use serde::{Deserialize, Serialize};
 
 use crate::node_status::NodeStatus;
@@ -83,6 +83,20 @@ pub struct NodeReport {
     /// Whether the node was removed from its group. It is then not ready, but does not affect the
     /// readiness of its process.
     pub removed: bool,
+    /// The addresses at which the node looks for its group, including its own. Empty if it was
+    /// started without seeds.
+    #[serde(default)]
+    pub seeds: Vec<Endpoint>,
+    /// Whether a node with seeds joins as a learner instead of a voter.
+    #[serde(default)]
+    pub joins_as_learner: bool,
+    /// Whether a node with seeds and without a log has only just started, so that the members of an
+    /// existing group may not have contacted it yet.
+    #[serde(default)]
+    pub is_listening: bool,
+    /// A node that is or was a member, if a node with seeds and without a log knows of one.
+    #[serde(default)]
+    pub known_member: Option<PeerId>,
     /// The checks that fail, each with the reason.
     pub failed_checks: BTreeMap<Check, String>,
     /// The replication progress of each other member. Empty except on the leader.

@@ -69,6 +69,7 @@ impl NodeState {
         // A node without a configuration needs the timer too: it can become a voter in this term.
         self.restart_election_timer(step);
         if self.conf.conf.is_empty() {
+            self.listen_for_existing_group(step.now);
             step.record(LogEvent::AwaitingMembership);
             return;
         }
@@ -104,8 +105,10 @@ impl NodeState {
             step.record(LogEvent::InitialConfIgnored(Arc::clone(conf), initial_conf.clone()));
         }
         // The configuration may record this node's data directory under another member's ID, for
-        // example because two directories were swapped.
-        if let Some(owner) = self.directory_owner(self.me(), self.data.incarnation) {
+        // example because two directories were swapped. A node with seeds resolves that itself.
+        if let Some(owner) = self.directory_owner(self.me(), self.data.incarnation)
+            && self.setup.seeds.is_none()
+        {
             step.record(LogEvent::ForeignDirectory(owner));
         }
     }
@@ -187,6 +190,7 @@ impl NodeState {
         self.election.no_leader = NoLeader::default();
         self.election.vote_latency = VoteLatency::default();
         self.election.handover.failed_leader_pings = 0;
+        self.membership.is_join_refused = false;
         self.election.priority =
             Priority::new(&self.setup, &self.conf, /* lost_leader */ None);
         self.leader = Some(leader.clone());

@@ -6,6 +6,8 @@ use std::time::Duration;
 use jraft_spi::message::StartMethod;
 use jraft_spi::{NodeId, NodeOptions, PeerId};
 
+use crate::membership::join::Seeds;
+
 /// Upper bound on the size of a request in bytes, excluding its entries, group name and peer IDs.
 const REQUEST_OVERHEAD_BYTES: usize = 512;
 
@@ -24,6 +26,8 @@ pub struct Setup {
     /// How the application started the node. It determines the format of the entries, so a node
     /// rejects a leader with another method.
     pub start_method: StartMethod,
+    /// Where the node looks for its group, if it joins by itself.
+    pub seeds: Option<Seeds>,
     /// Whether an operator asks for each bootstrap. Otherwise a node that would bootstrap alone
     /// first listens for a leader.
     pub is_bootstrap_requested: bool,
@@ -48,6 +52,7 @@ impl Setup {
             timing: Timing::new(&options),
             app_version: 1,
             start_method: StartMethod::Start,
+            seeds: None,
             is_bootstrap_requested: false,
             group_hash: 0,
             id,

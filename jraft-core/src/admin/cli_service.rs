@@ -16,8 +16,8 @@ use serde::de::DeserializeOwned;
 
 use crate::error::Error;
 use crate::rejection;
-use crate::service::admin::codec::{decode, encode};
-use crate::service::admin::{REQUEST_TIMEOUT, rpc_status};
+use crate::service::admin::{REQUEST_TIMEOUT, query, rpc_status};
+use crate::service::seeds::init::init;
 use crate::service::{Runtime, UserClient};
 
 /// The default timeout for a membership change or a snapshot. It is long, because a new voter may
@@ -186,8 +186,31 @@ impl CliService {
         request: &impl Serialize,
         timeout: Duration,
     ) -> Result<T, Status> {
-        let response = self.client.invoke(to, encode(name, request)?, timeout).await;
-        decode(&response.map_err(rpc_status)?.body)
+        query(&self.client, name, to, request, timeout).await
+    }
+
+    /// Creates a group whose members were started with [seeds](crate::RaftGroupBuilder::seeds), and
+    /// returns its members once it has a leader. Call this once in the life of a group.
+    ///
+    /// The first members are the nodes in `conf`, their seeds, and the seeds of those. Any other
+    /// node then joins by itself. The call waits up to 20 s for all of them to be up. It
+    /// also waits until each has run for an election timeout, `max_election_delay_ms` and 1.5 s
+    /// (3.5 s by default), in which the members of an existing group would have contacted it.
+    ///
+    /// # Errors
+    /// - [`Error::Rejected`] with `EEXISTS` if one of these nodes has the group or knows that it
+    ///   exists, with `EHOSTDOWN` if one does not respond, and with `EINVAL` if one has no seeds.
+    /// - [`Error::Unknown`] if there is no leader after another 20 s. The call can be repeated.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the group may still be created.
+    pub async fn init(
+        &self,
+        group: &GroupId,
+        conf: &Configuration,
+    ) -> Result<Configuration, Error> {
+        let addresses = conf.peers().iter().chain(conf.learners()).map(PeerId::endpoint);
+        init(&self.client, &self.env, group, addresses.cloned().collect()).await
     }
 
     /// Returns the voters and learners in the leader's configuration.

@@ -277,7 +277,7 @@ fn key_if_missing(inventory: &Inventory, peer: &PeerId) -> Option<PeerId> {
 
 /// Returns the members and the leader that a node knows.
 fn known_peers(report: &NodeReport) -> impl Iterator<Item = &PeerId> {
-    report.status.members().chain(&report.status.leader)
+    report.status.members().chain(&report.status.leader).chain(&report.known_member)
 }
 
 /// Explains the response of a process that does not know the request.

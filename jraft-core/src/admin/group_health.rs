@@ -17,7 +17,7 @@ use serde::Serialize;
 use super::group_problems::Subject;
 use super::inventory::NodeReportExt;
 use super::inventory::{Group, Inventory, Listing, SPLIT_BRAIN_ADVICE, are_in_different_groups};
-use super::problem::{Problem, Verdict, format_duration};
+use super::problem::{Problem, ProblemKind, Verdict, format_duration};
 use super::upgrade_state::UpgradeState;
 
 #[derive(Clone, Debug, Serialize)]
@@ -168,7 +168,9 @@ impl GroupHealth {
                 } else {
                     subject.membership(peer)
                 };
-                members.push(subject.member(peer, kind, /* problem */ None));
+                let problem = join_problem(node);
+                members.push(subject.member(peer, kind, problem.as_ref()));
+                problems.extend(problem);
             }
         }
 
@@ -315,6 +317,15 @@ impl Subject<'_> {
         {
             warnings.push(reason.to_owned());
         }
+        // Members with seeds make all other changes by themselves.
+        let is_lost_voter = kind == Membership::Voter && role == MemberRole::Unreachable;
+        if is_lost_voter && self.view.status.is_leader() && !self.view.seeds.is_empty() {
+            warnings.push(format!(
+                "it stays a voter until its data returns, at any address. If the data is lost, \
+                 start a new member, and run `jraft-admin -g {} remove {peer}`",
+                self.view.status.group
+            ));
+        }
         if kind == Membership::OtherGroup {
             warnings
                 .push(format!("it may have writes that this group lacks; {SPLIT_BRAIN_ADVICE}"));
@@ -361,8 +372,20 @@ impl MemberHealth {
     }
 }
 
+/// Returns the problem of a node outside the group, if it is trying to join.
+fn join_problem(node: &NodeReport) -> Option<Problem> {
+    let reason = node.failed_checks.get(&Check::Member).map_or("", String::as_str);
+    let address = node.status.id.endpoint();
+    let is_joining = !node.seeds.is_empty() && !node.removed && !node.status.is_leader();
+    is_joining
+        .then(|| Problem::of_process(ProblemKind::NotReady, address, "has not joined", reason))
+}
+
 /// A node that is being added is not a member either, but it has no log or follows the leader.
 fn is_removed(node: &NodeReport, leader: &NodeReport) -> bool {
+    if !node.seeds.is_empty() {
+        return node.removed;
+    }
     let status = &node.status;
     status.last_log.index.0 > 0 && (status.leader.is_none() || status.term != leader.status.term)
 }

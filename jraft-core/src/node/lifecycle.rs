@@ -13,6 +13,7 @@ use jraft_consensus::event::Event;
 use jraft_consensus::health::FsmMethod;
 use jraft_consensus::log::LogBudget;
 use jraft_consensus::log_event::LogEvent;
+use jraft_consensus::membership::join::Seeds;
 use jraft_consensus::node_state::{NodeState, RecoveredState};
 use jraft_consensus::setup::Setup;
 use jraft_consensus::snapshot::OpenedSnapshot;
@@ -59,6 +60,7 @@ pub(crate) struct NodeParts {
     /// See [`NodeImpl::extract_command`].
     pub(crate) extract_command: Option<ExtractCommand>,
     pub(crate) initial_conf: Configuration,
+    pub(crate) seeds: Option<Seeds>,
     /// See [`Setup::is_bootstrap_requested`].
     pub(crate) is_bootstrap_requested: bool,
     pub(crate) env: Env,
@@ -127,6 +129,7 @@ impl NodeImpl {
         let setup = Setup {
             app_version: parts.app_version,
             start_method,
+            seeds: parts.seeds,
             is_bootstrap_requested: parts.is_bootstrap_requested,
             group_hash: stable_hash(id.group.as_str()),
             ..Setup::new(id, Arc::clone(&options))

@@ -32,6 +32,7 @@ mod view;
 mod tests;
 
 pub use self::api::handle::Node;
+pub(crate) use self::api::join::JoinResponse;
 pub(crate) use self::api::manager::NodeManager;
 pub use self::api::proposal::Proposal;
 pub use self::api::reads::ReadIndex;

@@ -1,7 +1,9 @@
 //! The builder that configures and starts a node.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use jraft_consensus::membership::join::Seeds;
 use jraft_spi::env::BoxFuture;
 use jraft_spi::rpc::UserProcessor;
 use jraft_spi::snapshot::SnapshotStorage;
@@ -33,7 +35,7 @@ impl RaftGroupService {
     /// ```
     /// # use jraft_core::RaftGroupService;
     /// let builder = RaftGroupService::builder("counter", "node1.example:8081")
-    ///     .initial_conf("node1.example:8081,node2.example:8081,node3.example:8081")
+    ///     .seeds("node1.example:8081,node2.example:8081,node3.example:8081")
     ///     .listen("0.0.0.0:8081")
     ///     .configure(|options| options.election_timeout_ms = 500);
     /// # drop(builder);
@@ -80,6 +82,8 @@ pub struct RaftGroupBuilder {
     group: Result<GroupId, ParseError>,
     me: Result<PeerId, ParseError>,
     initial_conf: Result<Configuration, ParseError>,
+    seeds: Option<Result<Configuration, ParseError>>,
+    joins_as_learner: bool,
     is_bootstrap_requested: bool,
     listen: Option<Result<Endpoint, ParseError>>,
     options: NodeOptions,
@@ -112,6 +116,8 @@ impl RaftGroupBuilder {
             group,
             me,
             initial_conf: Ok(Configuration::default()),
+            seeds: None,
+            joins_as_learner: false,
             is_bootstrap_requested: false,
             listen: None,
             options: NodeOptions::default(),
@@ -139,7 +145,44 @@ impl RaftGroupBuilder {
         }
     }
 
-    /// Sets the members of a new group. Used only while the log is empty.
+    /// Sets the addresses at which this member looks for its group, separated by commas. One that
+    /// is up is enough, and the list may include this member.
+    ///
+    /// Every member can then run the same command for its whole life:
+    ///
+    /// - **Without data**, it never creates a group. It joins the group of its seeds, or is
+    ///   repaired if its address is a member already. If there is no group, it waits for
+    ///   `jraft-admin init` or [`RaftGroupService::init`].
+    /// - **With data**, it starts even if no seed is up.
+    /// - **With data at a new address**, it replaces its old address, provided that the other
+    ///   members have a quorum. It [stops](RaftGroupService::stopped) with an error if the old
+    ///   address still runs on a copy of that data.
+    /// - **After its removal**, it stays outside the group until its directory is emptied.
+    ///
+    /// The start does not wait for any of this. Until the node has joined, it is not ready, and its
+    /// [report](Node::report) and its log say why. A voter whose data never returns stays a voter
+    /// until an operator removes it.
+    ///
+    /// The leader needs seeds too. With TLS, only a member's certificate can join. Seeds exclude
+    /// [`initial_conf`](Self::initial_conf), the option `disable_cli`, and SOFAJRaft members.
+    pub fn seeds<C>(mut self, addresses: C) -> Self
+    where
+        C: TryInto<Configuration>,
+        C::Error: Into<ParseError>,
+    {
+        self.seeds = Some(parse_members(addresses));
+        self
+    }
+
+    /// Makes a member with [seeds](Self::seeds) join as a learner, which receives the log but does
+    /// not vote. Default: a voter. This does not change the role of an existing member.
+    pub const fn join_as_learner(mut self) -> Self {
+        self.joins_as_learner = true;
+        self
+    }
+
+    /// Sets the members of a new group, as in SOFAJRaft. Used only while the log is empty. Prefer
+    /// [`seeds`](Self::seeds), unless the group has SOFAJRaft members or no durable storage.
     ///
     /// All members need the same list, in any order. A member without data does not vote for a
     /// candidate with another list, and
@@ -158,10 +201,7 @@ impl RaftGroupBuilder {
         C: TryInto<Configuration>,
         C::Error: Into<ParseError>,
     {
-        self.initial_conf = match conf.try_into().map_err(Into::into) {
-            Err(error) if error.is_empty_configuration() => Ok(Configuration::default()),
-            conf => conf.and_then(Configuration::validate_ports),
-        };
+        self.initial_conf = parse_members(conf);
         self
     }
 
@@ -221,11 +261,11 @@ impl RaftGroupBuilder {
     /// Bootstraps a new group from a backup, after the old group was lost.
     ///
     /// `snapshot` is the directory that `jraft-admin backup` has written, or a copy of a
-    /// `snapshot_N`. A [`StoredApp`](crate::StoredApp) imports its database directly from it. Every
-    /// member needs the same copy, the same [`Self::initial_conf`], and a data directory without
-    /// entries of this group; custom storage is not supported. The group starts once all members
-    /// are up. Other groups in the directory are not affected. To discard entries of this group,
-    /// call [`Runtime::destroy_stored_group`] first.
+    /// `snapshot_N`. A [`StoredApp`](crate::StoredApp) imports its database directly from it. The
+    /// members are those in [`Self::seeds`] or [`Self::initial_conf`]. Each needs the same list,
+    /// the same copy, and a data directory without entries of this group; custom storage is not
+    /// supported. The group starts once all members are up. Other groups in the directory are not
+    /// affected. To discard entries of this group, call [`Runtime::destroy_stored_group`] first.
     ///
     /// The start fails, and stores no group, if the copy is invalid or was saved by a group with
     /// another name. After a crash during the restore, start with `recover_from` again; without it,
@@ -458,14 +498,58 @@ impl RaftGroupBuilder {
         Ok(self.runtime.insert(runtime).clone())
     }
 
+    const fn is_restoring(&self) -> bool {
+        #[cfg(feature = "wal")]
+        return self.recover_from.is_some();
+        #[cfg(not(feature = "wal"))]
+        false
+    }
+
+    /// Returns the initial configuration and the seeds of the node `id`.
+    fn resolve_members(&self, id: &NodeId) -> Result<(Configuration, Option<Seeds>), StartError> {
+        let invalid =
+            |reason: &str| StartError::Identity { node: id.clone(), reason: reason.into() };
+        let mut initial_conf = self.initial_conf.clone()?;
+        let listed = self.seeds.clone().transpose()?;
+        match &listed {
+            None if self.joins_as_learner => return Err(invalid("a learner needs seeds to join")),
+            None => {}
+            Some(listed) if listed.is_empty() => return Err(invalid("its list of seeds is empty")),
+            Some(listed) if listed.peers().iter().any(is_wildcard) => {
+                return Err(invalid("a seed is a wildcard address, which names no other host"));
+            }
+            Some(_) if !initial_conf.is_empty() => {
+                return Err(invalid("it has both seeds and an initial configuration: choose one"));
+            }
+            Some(_) if self.options.disable_cli => {
+                return Err(invalid(
+                    "members with seeds need the requests that `disable_cli` denies",
+                ));
+            }
+            Some(listed) if self.is_restoring() && !listed.contains(&id.peer) => {
+                return Err(invalid(
+                    "only the seeds are restored, and it is not one of them. Start it without the \
+                     backup, and it joins the restored group",
+                ));
+            }
+            Some(listed) if self.is_restoring() => initial_conf = listed.clone(),
+            Some(_) => {}
+        }
+        check_identity(&id.peer, &initial_conf).map_err(|reason| invalid(&reason))?;
+
+        let seeds = listed.map(|listed| {
+            let peers = listed.peers().iter().chain(listed.learners()).chain([&id.peer]);
+            let addresses: BTreeSet<Endpoint> = peers.map(PeerId::endpoint).cloned().collect();
+            Seeds { addresses: Vec::from_iter(addresses), joins_as_learner: self.joins_as_learner }
+        });
+        Ok((initial_conf, seeds))
+    }
+
     /// Validates everything that needs no I/O, and resolves the defaults.
     fn plan(mut self) -> Result<StartPlan, StartError> {
         let runtime = self.resolve_runtime()?;
-        let id = NodeId::new(self.group?, self.me?);
-        let initial_conf = self.initial_conf?;
-        if let Err(reason) = check_identity(&id.peer, &initial_conf) {
-            return Err(StartError::Identity { node: id, reason });
-        }
+        let id = NodeId::new(self.group.clone()?, self.me.clone()?);
+        let (initial_conf, seeds) = self.resolve_members(&id)?;
         let listen = self.listen.transpose()?;
         let options = with_runtime_options(self.options, &runtime.inner().options)?;
 
@@ -489,7 +573,8 @@ impl RaftGroupBuilder {
             listen: if net.is_in_memory() { None } else { listen },
             id,
             initial_conf,
-            is_bootstrap_requested: self.is_bootstrap_requested,
+            is_bootstrap_requested: self.is_bootstrap_requested || seeds.is_some(),
+            seeds,
             options,
             app_version: self.app_version,
             extract_command: self.extract_command,
@@ -548,6 +633,18 @@ impl RaftGroupBuilder {
     }
 }
 
+/// Parses a list of members, which may be empty.
+fn parse_members<C>(members: C) -> Result<Configuration, ParseError>
+where
+    C: TryInto<Configuration>,
+    C::Error: Into<ParseError>,
+{
+    match members.try_into().map_err(Into::into) {
+        Err(error) if error.is_empty_configuration() => Ok(Configuration::default()),
+        members => members.and_then(Configuration::validate_ports),
+    }
+}
+
 /// Replaces the `runtime` section of a group's options with `shared`. Fails if that would override
 /// a value that is not the default.
 fn with_runtime_options(
@@ -573,9 +670,13 @@ fn with_runtime_options(
 
 const WILDCARD_HOSTS: [&str; 3] = ["", "0.0.0.0", "[::]"];
 
+fn is_wildcard(peer: &PeerId) -> bool {
+    WILDCARD_HOSTS.contains(&peer.endpoint().host())
+}
+
 /// Checks that `me` is a usable address and is consistent with the initial configuration.
 fn check_identity(me: &PeerId, initial_conf: &Configuration) -> Result<(), String> {
-    if WILDCARD_HOSTS.contains(&me.endpoint().host()) {
+    if is_wildcard(me) {
         let text = "its address is a wildcard. Use an address that the other members can reach, and \
          `.listen(..)` (`--listen`) to bind to all interfaces";
         return Err(text.to_owned());

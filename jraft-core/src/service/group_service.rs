@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use jraft_spi::Status;
 use jraft_spi::env::BoxFuture;
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{UserMessage, UserProcessor, UserRequest};
 use jraft_spi::storage::StorageError;
+use jraft_spi::{Configuration, Status};
 use tokio::sync::oneshot;
 
 use super::engine::{SharedLogEngine, run_blocking};
@@ -15,6 +15,8 @@ use super::processors::FnProcessor;
 use super::runtime::Runtime;
 use super::runtime::listeners::ListenerRegistration;
 use super::runtime::members::Claim;
+use super::seeds::init::init;
+use crate::error::Error;
 use crate::node::Node;
 use crate::sync::Mutex;
 
@@ -78,6 +80,45 @@ impl<H> RaftGroupService<H> {
     /// Returns the node.
     pub fn node(&self) -> &Node {
         &self.member.0.node
+    }
+
+    /// Creates the group of this member and its [seeds](crate::RaftGroupBuilder::seeds), as
+    /// `jraft-admin init` does. Returns the members once the group has a leader.
+    ///
+    /// Call this once in the life of a group, and not at every start: after the loss of all seeds'
+    /// disks, it would create an empty group. With TLS, this process needs an admin certificate.
+    ///
+    /// ```
+    /// # use jraft_core::{Runtime, RaftGroupService, memory::Network};
+    /// # struct Machine;
+    /// # impl jraft_core::StateMachine for Machine {
+    /// #     fn on_apply(&mut self, entries: &mut jraft_core::Entries<'_>)
+    /// #     -> Result<(), jraft_core::ApplyError> { Ok(entries.for_each(drop)) }
+    /// # }
+    /// # jraft_core::block_on(async {
+    /// let runtime = Runtime::builder().in_memory(&Network::new()).build()?;
+    /// let start = |address| {
+    ///     let builder = RaftGroupService::builder("demo", address).seeds("a:1,b:1");
+    ///     builder.runtime(&runtime).in_memory().start(Machine)
+    /// };
+    /// let first = start("a:1").await?;
+    /// let second = start("b:1").await?;
+    /// assert_eq!(first.init().await?.to_string(), "a:1,b:1");
+    /// assert!(second.init().await.is_err());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// Fails as [`CliService::init`](crate::admin::CliService::init) does: if a seed has the group,
+    /// or does not respond within 20 s.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the group may still be created.
+    pub async fn init(&self) -> Result<Configuration, Error> {
+        let Member { node, runtime, .. } = &*self.member.0;
+        let address = node.id().endpoint().clone();
+        init(&runtime.user_client(), &runtime.env(), node.group(), vec![address]).await
     }
 
     /// Registers a request processor on the node's listener. Does nothing if the node has stopped.

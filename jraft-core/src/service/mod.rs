@@ -14,6 +14,7 @@ pub(crate) mod logging;
 mod plan;
 mod processors;
 mod runtime;
+pub(crate) mod seeds;
 mod storages;
 
 #[cfg(feature = "wal")]

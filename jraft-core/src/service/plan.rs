@@ -3,6 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
+use jraft_consensus::membership::join::Seeds;
 use jraft_spi::env::Env;
 use jraft_spi::rpc::{RaftRpcFactory, UserProcessor};
 use jraft_spi::{Configuration, Endpoint, NodeId, NodeOptions};
@@ -11,6 +12,7 @@ use super::engine::{SharedLogEngine, Workers};
 use super::error::StartError;
 use super::group_service::{Member, OnDestroy};
 use super::runtime::Runtime;
+use super::seeds;
 use super::storages::Storages;
 use crate::node::{EventLoop, ExtractCommand, Node, NodeImpl, NodeParts};
 use crate::state_machine::HostedMachine;
@@ -51,6 +53,7 @@ impl Drop for UnclaimedMember {
 pub(super) struct StartPlan {
     pub(super) id: NodeId,
     pub(super) initial_conf: Configuration,
+    pub(super) seeds: Option<Seeds>,
     pub(super) is_bootstrap_requested: bool,
     /// The address to bind, if it differs from the member's address.
     pub(super) listen: Option<Endpoint>,
@@ -114,6 +117,7 @@ impl StartPlan {
             app_version: self.app_version,
             extract_command: self.extract_command,
             initial_conf: self.initial_conf,
+            seeds: self.seeds,
             is_bootstrap_requested: self.is_bootstrap_requested,
             env: self.env,
             event_loop: self.event_loop,
@@ -162,6 +166,7 @@ impl StartPlan {
         }
         member.set_running();
         node.inner().start().await;
+        seeds::join::spawn(node, &member.runtime);
         Ok(member)
     }
 }

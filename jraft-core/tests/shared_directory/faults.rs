@@ -102,6 +102,7 @@ fn corrupt_entry_affects_only_its_group_and_is_repaired_by_second_start() {
         let host = Host::alone(SimDisk::new(1));
         let (victim, other) = (host.start("victim").await, host.start("other").await);
         add(&other, 1).await;
+        victim.node().wait_for_leader(Duration::from_secs(1)).await.unwrap();
         victim.node().propose::<usize>("marker").await.unwrap();
         // Fill several segments, because a start finds corruption in the newest one.
         for _ in 0..20 {

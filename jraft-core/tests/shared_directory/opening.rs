@@ -4,6 +4,7 @@ use std::sync::Mutex;
 
 use futures_util::future::join_all;
 use jraft_core::StartError;
+use jraft_core::internal::RaftGroupBuilderExt;
 use jraft_core::memory::MemoryLogEngine;
 use jraft_core::storage::SharedLogEngine;
 use jraft_storage::sim_disk::{Crash, HookAction, Op};
@@ -121,7 +122,8 @@ fn concurrent_starts_elections_and_shutdowns_share_fsyncs() {
         let host = Host::alone(SimDisk::new(1))
             .with_options(|options| options.wal_segment_bytes = 1 << 20);
         let start = |number| {
-            let builder = host.builder(&format!("g{number}"));
+            // Otherwise each group would first listen for a leader, for a random time.
+            let builder = host.builder(&format!("g{number}")).bootstrap_on_request();
             async { builder.start(ByteCount::default()).await.unwrap() }
         };
         // Do not count the creation of the directory.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use jraft_core::StartError;
+use jraft_core::internal::RaftGroupBuilderExt;
 use jraft_core::memory::MemoryLogEngine;
 use jraft_core::storage::SharedLogEngine;
 use jraft_storage::Disk;
@@ -18,7 +19,8 @@ const BACKUP: &str = "/backup";
 /// Returns a host that runs the group `other`, and has a backup of the group `g` with a total of 5.
 async fn host_with_backup() -> (Host, RaftGroupService) {
     let host = Host::alone(SimDisk::new(1));
-    let (other, lost) = (host.start("other").await, host.start("g").await);
+    let create = |group| host.builder(group).bootstrap_on_request().start(ByteCount::default());
+    let (other, lost) = (create("other").await.unwrap(), create("g").await.unwrap());
     add(&other, 100).await;
     add(&lost, 5).await;
     back_up(&host, &lost, BACKUP).await;

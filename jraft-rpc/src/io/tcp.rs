@@ -152,8 +152,8 @@ fn listen_hint_error(problem: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::AddrNotAvailable,
         format!(
-            "{problem}; set the address with `RaftGroupBuilder::listen` or `counter-server \
-             --listen` (0.0.0.0 listens on all interfaces)"
+            "{problem}; set the address with `RaftGroupBuilder::listen` or `--listen` (0.0.0.0 \
+             listens on all interfaces)"
         ),
     )
 }

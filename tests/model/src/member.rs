@@ -150,7 +150,7 @@ impl Member {
         }
     }
 
-    /// Models `adopt_committed_history_id` and `clear_lost_data_if_readmitted`.
+    /// Models `adopt_committed_history_id` and `adopt_committed_membership`.
     pub(crate) fn adopt_committed_conf(&mut self, address: Address) {
         let disk = &mut self.disk;
         let conf = disk.log.conf_at(self.committed);

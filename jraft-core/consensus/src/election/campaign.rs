@@ -367,15 +367,20 @@ impl NodeState {
             ),
             (self.read.lease.is_active(now), CampaignBlocker::LeaseActive),
         ];
-        let blocker = conditions.into_iter().find_map(|(applies, blocker)| applies.then_some(blocker));
+        let blocker =
+            conditions.into_iter().find_map(|(applies, blocker)| applies.then_some(blocker));
         blocker.or_else(|| self.lone_founder_blocker(now))
     }
 
     /// Returns whether this node is a voter in the last committed configuration or any later one.
     ///
     /// A voter must still campaign while its removal is uncommitted. If only this voter has the
-    /// removal entry, it may be the only node that can be elected (Raft thesis 4.2.2).
+    /// removal entry, it may be the only node that can be elected (Raft thesis 4.2.2). A forced
+    /// configuration replaces those in the log.
     fn promotable(&self) -> bool {
+        if self.has_forced_conf() {
+            return self.conf.contains(self.me());
+        }
         let is_voter = |conf: &ConfigurationEntry| conf.contains(self.me());
         is_voter(&self.conf) || self.log.confs_since(self.committed()).any(is_voter)
     }
@@ -409,7 +414,8 @@ impl NodeState {
     /// Counts an election timeout, and diagnoses the cause once there have been several.
     fn count_timeout_without_leader(&mut self, step: &mut Step) {
         self.election.no_leader.on_election_timeout();
-        if self.election.no_leader.is_prolonged() {
+        // A node that cannot join has a better explanation.
+        if self.election.no_leader.is_prolonged() && self.join_problem().is_none() {
             self.diagnose_no_leader(step);
         }
     }

@@ -78,7 +78,7 @@ pub(crate) enum CampaignBlocker {
     GroupExists,
     /// A [lone founder](crate::recovery::lone_founder) has just started without data.
     Listening,
-    /// A lone founder has founded a second group.
+    /// A lone founder has created a second group.
     VoterOfOtherGroup,
     /// The state machine has halted. This stops being a blocker once the group has had no leader
     /// for a long time (see [`NoLeader::allows_halted_candidate`]).
@@ -364,7 +364,9 @@ impl CampaignBlocker {
             Self::DiskFull => Cause::DiskFull,
             Self::Halted => Cause::StateMachineFailed,
             Self::LeaseActive => Cause::WaitingForLease,
-            Self::NotVoter | Self::LogDiverged | Self::LowPriority | Self::Listening => Cause::Unknown,
+            Self::NotVoter | Self::LogDiverged | Self::LowPriority | Self::Listening => {
+                Cause::Unknown
+            }
         }
     }
 

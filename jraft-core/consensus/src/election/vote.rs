@@ -284,6 +284,8 @@ impl NodeState {
         request: &RequestVoteRequest,
         step: &mut Step,
     ) -> Result<(), Reason> {
+        // Only voters are asked for their votes.
+        self.detect_second_group(&request.server, request.history_id, step);
         self.check_sender(&request.server, request.history_id, step)?;
         if request.last_log != LogId::NONE {
             self.election.candidate_with_log = Some((request.server.clone(), step.now));

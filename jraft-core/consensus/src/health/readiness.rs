@@ -73,10 +73,14 @@ impl NodeState {
     /// it replays while it catches up, and a member that was down during its removal is still in
     /// its own.
     pub(super) fn is_removed(&self, now: MonoTime) -> bool {
+        if self.membership.is_join_refused {
+            return self.role.is_active();
+        }
         let me = self.me();
         let incarnation = self.data.incarnation;
         let has_intact_log = self.has_log() && !self.has_lost_data();
-        if !self.role.is_active() || !has_intact_log || self.has_forced_conf() {
+        if !self.role.is_active() || !has_intact_log || self.has_forced_conf() || self.is_joining()
+        {
             return false;
         }
         if is_member(&self.conf, me) {
@@ -104,7 +108,9 @@ impl NodeState {
 
         let conf = &self.conf;
         let me = self.me();
-        let problem = if self.is_removed(now) {
+        let problem = if let Some(problem) = self.join_problem() {
+            problem
+        } else if self.is_removed(now) {
             "node was removed from the group: destroy the group on this process, or add it again"
         } else if !is_member(conf, me) {
             "node is waiting to be added to a group"

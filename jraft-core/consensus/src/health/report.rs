@@ -50,6 +50,10 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         database_ahead_of_log: None,
         latest_history_id: HistoryId::UNKNOWN,
         removed: false,
+        seeds: Vec::new(),
+        joins_as_learner: false,
+        is_listening: false,
+        known_member: None,
         failed_checks: BTreeMap::new(),
         peers: BTreeMap::new(),
     }
@@ -104,6 +108,7 @@ impl NodeState {
         }));
         report.latest_history_id = self.history_id();
         report.removed = self.is_removed(now);
+        self.add_seeds_to_report(now, report);
         let backup = self.snapshots.backup.map(|backup| backup.last);
         report.full_snapshot = backup.unwrap_or_else(|| self.snapshots.last_full()).index;
 

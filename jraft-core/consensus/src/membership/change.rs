@@ -25,6 +25,8 @@ use crate::reason::Reason;
 /// The number of election timeouts for which a new voter may be unresponsive before the change is
 /// aborted.
 const CATCH_UP_TIMEOUTS: u32 = 5;
+/// The number of consecutive failed requests to a new voter after which the change is aborted.
+const MAX_CATCH_UP_ERRORS: u32 = 10;
 /// A voter that lost its data does not count toward the quorum until it is *readmitted*. This is
 /// the maximum number of callers that may wait for a readmission.
 const MAX_READMISSION_WAITERS: usize = 64;
@@ -182,6 +184,11 @@ impl NodeState {
             };
             if !replicator.contact.has_responded_within(timeout, now) {
                 return Err(Reason::NotCaughtUp(peer.clone(), replicator.contact.last_error()));
+            }
+            // A peer with a full disk responds for ever, and would block all other changes.
+            let contact = &replicator.contact;
+            if contact.rejects_entries() && replicator.error_count() >= MAX_CATCH_UP_ERRORS {
+                return Err(Reason::NotCaughtUp(peer.clone(), contact.replication_error.clone()));
             }
             have_log &= replicator.has_been_sent_up_to(self.catch_up_index());
         }

@@ -19,6 +19,8 @@
 //! If the leader fails in between, the next leader finds the joint entry in its log and completes
 //! the change. If only learners change, the joint configuration is skipped.
 //!
+//! A member that has seeds asks for such a change by itself; see [`join`].
+//!
 //! # Forced configurations
 //!
 //! A group that has lost its quorum for good cannot commit a change. An operator can then *force* a
@@ -27,7 +29,9 @@
 //! [`recovery`](crate::recovery)).
 
 pub(crate) mod change;
+pub mod join;
 
+use jraft_spi::env::MonoTime;
 use jraft_spi::storage::ForcedConfiguration;
 use jraft_spi::{Configuration, ConfigurationEntry, PeerId};
 
@@ -38,6 +42,14 @@ pub(super) struct MembershipState {
     pub(super) initial_conf: Configuration,
     /// A configuration set by `reset_peers`. Kept until a later leader commits a configuration.
     pub(super) forced_conf: Option<ForcedConfiguration>,
+    /// See [`JoinRequest::confirmed_as`](join::JoinRequest::confirmed_as).
+    pub(super) confirmed_as: Option<PeerId>,
+    /// Why the last attempt to join has failed.
+    pub(super) join_problem: Option<String>,
+    /// Whether the leader has refused that attempt for good, and no leader has called since.
+    pub(super) is_join_refused: bool,
+    /// Until when `init` waits for a member of an existing group to contact this node.
+    pub(super) listens_until: MonoTime,
 }
 
 /// Returns whether `peer` is a voter or a learner. `ConfigurationEntry::contains` covers only the

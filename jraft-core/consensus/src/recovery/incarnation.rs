@@ -50,6 +50,11 @@ impl Incarnations {
     pub(crate) fn get(&self, peer: &PeerId) -> Option<u64> {
         self.0.get(peer).copied()
     }
+
+    /// Forgets the peers that have left, at whose addresses other directories may join.
+    pub(crate) fn retain(&mut self, keep: impl Fn(&PeerId) -> bool) {
+        self.0.retain(|peer, _| keep(peer));
+    }
 }
 
 impl NodeState {
@@ -68,9 +73,14 @@ impl NodeState {
         self.data.lost_data && !self.is_recorded_in(&self.conf)
     }
 
-    /// Clears `lost_data` if the committed configuration records this node's incarnation.
-    pub(crate) fn clear_lost_data_if_readmitted(&mut self, step: &mut Step) {
-        if self.data.lost_data && self.is_recorded_in(self.log.conf_at(self.committed())) {
+    /// If the committed configuration records this node's incarnation, clears `lost_data`, and
+    /// remembers that this directory has been a member.
+    pub(crate) fn adopt_committed_membership(&mut self, step: &mut Step) {
+        if !self.is_recorded_in(self.log.conf_at(self.committed())) {
+            return;
+        }
+        self.confirm_membership();
+        if self.data.lost_data {
             self.data.lost_data = false;
             self.persist.membership_changed = true;
             step.record(LogEvent::Readmitted);

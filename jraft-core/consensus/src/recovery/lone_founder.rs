@@ -1,4 +1,4 @@
-//! Keeps the first member of a group from founding it again after it has lost its data.
+//! Keeps the first member of a group from creating it again after it has lost its data.
 //!
 //! A bootstrap needs the votes of all initial voters, so it fails while any of them has data. That
 //! proves nothing to a *lone founder*, whose initial configuration has no other voter: the group
@@ -6,17 +6,16 @@
 //!
 //! 1. Without a log, it listens before it campaigns. A leader that contacts it meanwhile repairs it
 //!    like any other member.
-//! 2. If it has founded a second group, and the leader of the first one counts it as a voter, it
-//!    stops leading. It keeps its data, because it may have acknowledged writes.
+//! 2. If it has created a second group, and a leader or candidate of the first one counts it as a
+//!    voter, it stops leading. It keeps its data, because it may have acknowledged writes.
 //!
-//! A member with [seeds](crate::membership::join) needs neither, because it founds no group by
+//! A member with [seeds](crate::membership::join) needs neither, because it creates no group by
 //! itself.
 
 use std::time::Duration;
 
-use jraft_spi::Term;
 use jraft_spi::env::MonoTime;
-use jraft_spi::message::AppendEntriesRequest;
+use jraft_spi::{HistoryId, PeerId, Term};
 
 use super::history_id::HistoryMismatch;
 use crate::effect::Step;
@@ -26,8 +25,8 @@ use crate::reason::Reason;
 
 /// The longest time for which a lone founder listens. A leader retries a failed connection after up
 /// to 1.25 s.
-const MAX_LISTEN_TIME: Duration = Duration::from_millis(1500);
-/// A lone founder does not lead for this many election timeouts after the last heartbeat of another
+pub(crate) const MAX_LISTEN_TIME: Duration = Duration::from_millis(1500);
+/// A lone founder does not lead for this many election timeouts after the last request of another
 /// group. That group may need a few to elect its next leader.
 const OTHER_GROUP_TIMEOUTS: u32 = 10;
 
@@ -35,7 +34,7 @@ const OTHER_GROUP_TIMEOUTS: u32 = 10;
 #[derive(Debug, Default)]
 pub(crate) struct LoneFounder {
     listens_until: MonoTime,
-    /// Until when the leader of another history is assumed to count this node as a voter.
+    /// Until when another history is assumed to count this node as a voter.
     counted_elsewhere_until: MonoTime,
 }
 
@@ -47,7 +46,7 @@ impl NodeState {
 
     /// Starts to listen if this node is a lone founder without a log, and returns for how long.
     pub(crate) fn listen_for_leader(&mut self, now: MonoTime) -> Option<Duration> {
-        if !self.may_found_group_again() {
+        if !self.may_create_group_again() {
             return None;
         }
         let time = (self.timing().election_timeout * 3 / 2).min(MAX_LISTEN_TIME);
@@ -61,7 +60,7 @@ impl NodeState {
         if now < founder.counted_elsewhere_until && self.is_alone_in_own_history() {
             return Some(CampaignBlocker::VoterOfOtherGroup);
         }
-        if !self.may_found_group_again() {
+        if !self.may_create_group_again() {
             return None;
         }
         // Unlike a known leader, a term that another member has begun outlasts a restart.
@@ -71,24 +70,29 @@ impl NodeState {
         (now < founder.listens_until).then_some(CampaignBlocker::Listening)
     }
 
-    /// Steps down if `request` shows that this node has founded a second group. The request is
-    /// rejected in any case.
-    pub(crate) fn detect_second_group(&mut self, request: &AppendEntriesRequest, step: &mut Step) {
-        let is_counted_elsewhere = request.is_voter_of_other_history
-            && self.check_sender_history(request.history_id) == Err(HistoryMismatch::Unrelated);
+    /// Steps down if `sender`, which counts this node as a voter, shows that this node has created
+    /// a second group.
+    pub(crate) fn detect_second_group(
+        &mut self,
+        sender: &PeerId,
+        history: HistoryId,
+        step: &mut Step,
+    ) {
+        let is_counted_elsewhere =
+            self.check_sender_history(history) == Err(HistoryMismatch::Unrelated);
         if !is_counted_elsewhere || !self.is_alone_in_own_history() {
             return;
         }
         let time = self.timing().election_timeout * OTHER_GROUP_TIMEOUTS;
         self.data.lone_founder.counted_elsewhere_until = step.now + time;
         if self.leadership.is_some() {
-            self.step_down(self.term, Reason::VoterOfOtherGroup(request.server.clone()), step);
+            self.step_down(self.term, Reason::VoterOfOtherGroup(sender.clone()), step);
         }
     }
 
     /// A group without data directories does not outlive its processes, and a forced configuration
     /// is the decision of an operator.
-    fn may_found_group_again(&self) -> bool {
+    fn may_create_group_again(&self) -> bool {
         !self.has_log()
             && self.is_only_voter()
             && !self.setup.is_bootstrap_requested

@@ -190,9 +190,8 @@ impl NodeState {
         let leadership = self.leadership.as_ref()?;
         let is_settled =
             self.is_stable_conf_committed_in_term() && self.committed() >= self.conf.id.index;
-        if leadership.is_changing_or_transferring()
-            || !is_settled
-            || now < leadership.earliest_readmission_at
+        // A change whose new voters are catching up has appended nothing, and may take hours.
+        if leadership.transfer.is_some() || !is_settled || now < leadership.earliest_readmission_at
         {
             return None;
         }

@@ -338,7 +338,9 @@ impl NodeState {
         request: &AppendEntriesRequest,
         step: &mut Step,
     ) -> Result<(), Reason> {
-        self.detect_second_group(request, step);
+        if request.is_voter_of_other_history {
+            self.detect_second_group(&request.server, request.history_id, step);
+        }
         self.check_leader_history(&request.server, request.history_id, step)?;
         self.check_start_method(request)
     }

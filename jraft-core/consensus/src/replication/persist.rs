@@ -60,7 +60,7 @@ impl NodeState {
             self.read.persisted_lease_ms = self.read.lease.longest_ms;
         }
         self.health.disk.start_timing(write_id, step.now);
-        step.push(Effect::Write { write: Write::Meta(self.current_meta()), write_id });
+        step.push(Effect::Write { write: Write::Meta(Box::new(self.current_meta())), write_id });
     }
 
     /// Returns everything that this node persists besides its log and its snapshots.
@@ -71,6 +71,7 @@ impl NodeState {
         meta.longest_lease_ms = self.read.persisted_lease_ms;
         meta.history_id = self.data.history_id;
         meta.forced_conf = self.membership.forced_conf.clone();
+        meta.confirmed_as = self.membership.confirmed_as.clone();
         meta.incarnation = if is_directory_id { 0 } else { self.data.incarnation };
         meta.lost_data = self.data.lost_data;
         // Once the log is reset, it starts after the snapshot, so a lost snapshot leaves a gap.

@@ -158,7 +158,7 @@ impl NodeState {
         }
         self.activate_latest_conf(step);
         self.adopt_committed_history_id();
-        self.clear_lost_data_if_readmitted(step);
+        self.adopt_committed_membership(step);
     }
 
     fn on_snapshot_failed(&mut self, reason: Reason, step: &mut Step) {

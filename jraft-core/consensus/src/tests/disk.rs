@@ -91,7 +91,7 @@ impl DiskImage {
 
     fn execute(&mut self, write: &Write) {
         match write {
-            Write::Meta(meta) => self.meta = meta.clone(),
+            Write::Meta(meta) => self.meta = (**meta).clone(),
             Write::Log(LogChange::Append(slice)) => {
                 assert_eq!(slice.first(), self.last().next(), "appends must be contiguous");
                 self.log.extend_from_slice(slice.entries());

@@ -48,7 +48,7 @@ impl Group {
 
     /// Runs `rounds` heartbeat intervals of node 0. Calls `tamper` on each packet, and loses the
     /// packet if the call returns `false`.
-    fn run_rounds(&mut self, rounds: usize, tamper: impl Fn(&mut Packet) -> bool) {
+    pub(super) fn run_rounds(&mut self, rounds: usize, tamper: impl Fn(&mut Packet) -> bool) {
         for _ in 0..rounds {
             self.advance_ms(100);
             self.fire(0, TimerKind::Heartbeat);

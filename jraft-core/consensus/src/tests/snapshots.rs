@@ -507,7 +507,7 @@ fn forced_configuration_overrides_snapshot_configuration() {
         OpenedSnapshot { supported: true, last: snapshot_meta(3, 3), ..Default::default() };
     let (recovered, options) = (Recovered::empty_after(LogIndex(3)), NodeOptions::default());
     let restarted_node = SingleNode::open(
-        saved_meta.expect("the metadata must be saved"),
+        *saved_meta.expect("the metadata must be saved"),
         recovered,
         snapshot,
         options,

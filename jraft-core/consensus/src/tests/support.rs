@@ -32,6 +32,7 @@ use crate::admission::{Admission, Input};
 use crate::completion::{AcceptedTask, Done, ProposedTask};
 use crate::effect::{Effect, FsmNotice, LogChange, ReplyTo, Step, TimerKind, Write};
 use crate::ids::Version;
+use crate::membership::join::Seeds;
 use crate::node_state::{NodeState, RecoveredState};
 use crate::node_status::Role;
 use crate::outcome::Outcome;
@@ -80,6 +81,8 @@ pub(super) struct Member {
     /// Offset of the node's wall clock from the test clock, in milliseconds.
     pub(super) clock_offset_ms: i64,
     pub(super) app_version: u32,
+    /// A member with seeds gets no initial configuration.
+    pub(super) seeds: Option<Seeds>,
     /// The directory as it was before each data loss, replacement or change of the incarnation.
     pub(super) former_directories: Vec<Directory>,
     pub(super) is_disk_paused: bool,
@@ -225,13 +228,21 @@ impl Group {
                 }),
                 ..OpenedSnapshot::default()
             },
-            initial_conf: self.conf.clone(),
+            initial_conf: if member.seeds.is_some() {
+                Configuration::default()
+            } else {
+                self.conf.clone()
+            },
         };
         member.generation += 1;
         member.load_snapshot();
-        let (app_version, start_method) = (member.app_version, self.start_method);
-        let setup =
-            Setup { app_version, start_method, ..Setup::new(id, Arc::clone(&self.options)) };
+        let setup = Setup {
+            app_version: member.app_version,
+            start_method: self.start_method,
+            seeds: member.seeds.clone(),
+            is_bootstrap_requested: member.seeds.is_some(),
+            ..Setup::new(id, Arc::clone(&self.options))
+        };
         member.state = Some(NodeState::new(setup, recovered_state, self.now));
     }
 
@@ -250,6 +261,7 @@ impl Group {
         let former_directories = std::mem::take(&mut member.former_directories);
         let is_disk_paused = member.is_disk_paused;
         let (clock_offset_ms, app_version) = (member.clock_offset_ms, member.app_version);
+        let seeds = member.seeds.take();
         // Requests in progress fail with a lost connection.
         let calls = std::mem::take(&mut member.calls);
         *member = Member {
@@ -259,6 +271,7 @@ impl Group {
             directory_id,
             clock_offset_ms,
             app_version,
+            seeds,
             ..Member::new(id, image)
         };
         for call in calls {
@@ -515,6 +528,7 @@ impl Member {
             notices: Vec::new(),
             clock_offset_ms: 0,
             app_version: 1,
+            seeds: None,
             former_directories: Vec::new(),
             is_disk_paused: false,
             generation: 0,

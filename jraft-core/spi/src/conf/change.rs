@@ -108,6 +108,7 @@ impl ConfigurationChange {
     /// - [`ConfigurationError::AlreadyExists`] if a voter to add is already a voter.
     /// - [`ConfigurationError::NotFound`] if a voter to remove or replace, or a learner to promote,
     ///   is not in `current`.
+    /// - [`ConfigurationError::NotVoter`] if a voter to remove is a learner.
     /// - [`ConfigurationError::InvalidPort`] if a new member's port is out of range.
     /// - Any error of [`Configuration::check`] for the result.
     pub fn apply(&self, current: &Configuration) -> Result<Configuration, ConfigurationError> {
@@ -136,6 +137,9 @@ impl ConfigurationChange {
                 peers.extend_from_slice(new);
             }
             Edit::RemovePeers(old) => {
+                if let Some(learner) = old.iter().find(|peer| learners.contains(peer)) {
+                    return Err(ConfigurationError::NotVoter(learner.clone()));
+                }
                 check_present(old, &peers)?;
                 peers.retain(|peer| !old.contains(peer));
             }
@@ -237,6 +241,10 @@ mod tests {
             (Change::add_peers([peer("c:1"), peer("c:1")]), "c:1 is listed twice"),
             (Change::add_peers([peer("l:1")]), "l:1 cannot be a voter and a learner"),
             (Change::remove_peers([peer("c:1")]), "c:1 not found in current configuration"),
+            (
+                Change::remove_peers([peer("l:1")]),
+                "l:1 is a learner, not a voter: remove it as a learner (`remove-learner`)",
+            ),
             (Change::remove_peers([peer("a:1"), peer("b:1")]), "a group needs at least one voter"),
             (Change::replace(peer("c:1"), peer("d:1")), "c:1 not found in current configuration"),
             (Change::add_learners([peer("a:1")]), "a:1 cannot be a voter and a learner"),

@@ -21,6 +21,9 @@ pub enum ConfigurationError {
     /// The peer to remove, replace or promote is not in the configuration.
     #[error("{0} not found in current configuration")]
     NotFound(PeerId),
+    /// The voter to remove is a learner.
+    #[error("{0} is a learner, not a voter: remove it as a learner (`remove-learner`)")]
+    NotVoter(PeerId),
     /// The membership change was to be made only if the current configuration is `expected`, but it
     /// is `actual`.
     #[error("the configuration is {actual}, not {expected}")]

@@ -229,7 +229,7 @@ pub struct AppendEntriesRequest {
     /// do not arrive. Only set in heartbeats (extension).
     pub is_peer_unhealthy: bool,
     /// Whether the target node is a voter that has rejected the leader's history ID. It may have
-    /// founded a second group. Only set in heartbeats (extension).
+    /// created a second group. Only set in heartbeats (extension).
     pub is_voter_of_other_history: bool,
     /// The leader's estimate of the time that the links and disks take to commit an entry and to
     /// persist it on the target node, in milliseconds. Only set in heartbeats (extension).

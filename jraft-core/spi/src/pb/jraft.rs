@@ -184,6 +184,8 @@ pub struct StablePbMeta {
     pub min_last_index: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "109")]
     pub start_method: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "113")]
+    pub confirmed_as: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocalFileMeta {

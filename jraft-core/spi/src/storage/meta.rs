@@ -64,6 +64,10 @@ pub struct RaftMeta {
     /// restore from a backup.
     #[doc(hidden)]
     pub start_method: Option<StartMethod>,
+    /// The address at which a leader has last confirmed this node as a member. Set only if the node
+    /// has seeds. It keeps a removed member from joining again.
+    #[doc(hidden)]
+    pub confirmed_as: Option<PeerId>,
 }
 
 /// Records that a leader sent an entry that conflicts with an entry committed on this node.
@@ -118,6 +122,7 @@ impl RaftMeta {
                 .map(|divergence| divergence.leader.to_string()),
             diverged_index: self.divergence.as_ref().map(|divergence| divergence.index.0),
             start_method: self.start_method.map(|method| method as u64),
+            confirmed_as: self.confirmed_as.as_ref().map(PeerId::to_string),
             checksum: None,
         };
         let mut bytes = message.encode_to_vec();
@@ -159,6 +164,9 @@ impl RaftMeta {
         if let Some((leader, index)) = message.diverged_leader.zip(message.diverged_index) {
             let leader = parse_field("diverged leader", &leader)?;
             meta.divergence = Some(LogDivergence { leader, index: LogIndex(index) });
+        }
+        if let Some(address) = message.confirmed_as {
+            meta.confirmed_as = Some(parse_field("confirmed address", &address)?);
         }
         if meta.term > Term::MAX {
             return Err(malformed(format!("term {term} exceeds the maximum term {}", Term::MAX)));
@@ -203,6 +211,7 @@ mod tests {
             lost_data: true,
             min_last_index: LogIndex(6),
             start_method: Some(StartMethod::App),
+            confirmed_as: Some("d:1".parse().unwrap()),
             divergence: Some(LogDivergence { leader: "c:1".parse().unwrap(), index: LogIndex(8) }),
         }
     }
@@ -218,7 +227,8 @@ mod tests {
         assert_eq!(plain_meta.encode(), b"\x08\x03\x12\x03a:1\xe5\x06\xef\xf7\xe0\x1d");
         let expected = b"\x08\x03\x12\x03\x61\x3a\x31\xa0\x06\x07\xa8\x06\x09\xb2\x06\x03\
             \x63\x3a\x31\xb8\x06\x08\xc8\x06\x05\xc8\x06\x04\xd2\x06\x03\x62\
-            \x3a\x31\xd8\x06\x02\xe8\x06\x02\xf8\x06\x01\x80\x07\x06\xe5\x06\x8d\xfc\x5c\xa6";
+            \x3a\x31\xd8\x06\x02\xe8\x06\x02\xf8\x06\x01\x80\x07\x06\
+            \x8a\x07\x03\x64\x3a\x31\xe5\x06\xce\x73\x11\xe6";
         assert_eq!(all_fields().encode(), expected);
     }
 

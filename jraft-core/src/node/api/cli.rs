@@ -60,7 +60,7 @@ impl Node {
 
     /// Logs which caller requested `action`. Also adds the event to the flight recorder, for
     /// diagnosing a later leader change.
-    fn record_command(&self, caller: String, action: String, step_down: Option<Cause>) {
+    pub(super) fn record_command(&self, caller: String, action: String, step_down: Option<Cause>) {
         let node = self.inner();
         let caller = if caller.is_empty() { "an admin client".to_owned() } else { caller };
         let event =

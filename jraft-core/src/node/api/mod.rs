@@ -7,6 +7,7 @@
 pub(crate) mod cli;
 mod election_timeout;
 pub(crate) mod handle;
+pub(crate) mod join;
 pub(crate) mod manager;
 pub(crate) mod members;
 pub(crate) mod proposal;

@@ -17,10 +17,40 @@ pub(crate) mod reports;
 use std::time::Duration;
 
 use jraft_spi::rpc::RpcError;
-use jraft_spi::{RaftError, Status};
+use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::UserClient;
+use crate::node::{Node, NodeManager};
 
 /// Timeout for a request that a node can serve immediately.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Calls the admin RPC `name`, and decodes the response.
+pub(crate) async fn query<T: DeserializeOwned>(
+    client: &UserClient,
+    name: &str,
+    to: &Endpoint,
+    request: &impl Serialize,
+    timeout: Duration,
+) -> Result<T, Status> {
+    let response = client.invoke(to, codec::encode(name, request)?, timeout).await;
+    codec::decode(&response.map_err(rpc_status)?.body)
+}
+
+/// Returns the node that a request is meant for. Fails if it has the option `disable_cli`.
+pub(super) fn find_node(
+    manager: &NodeManager,
+    group: &GroupId,
+    peer: &PeerId,
+) -> Result<Node, Status> {
+    let node = manager.get(group, peer).ok_or_else(|| {
+        Status::new(RaftError::ENOENT, format!("Fail to find node {peer} in group {group}"))
+    })?;
+    node.check_cli_enabled()?;
+    Ok(node)
+}
 
 /// Converts an RPC error to a status. An error returned by the remote node keeps its status. A
 /// transport error becomes `EHOSTDOWN` if the request was not sent, and otherwise `ETIMEDOUT`.

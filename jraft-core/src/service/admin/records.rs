@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
-use jraft_spi::{GroupId, PeerId, RaftError, Status};
+use jraft_spi::{GroupId, PeerId, Status};
 use serde::{Deserialize, Serialize};
 
 use super::codec::{MAX_BODY_BYTES, MAX_REQUEST_BYTES, decode, encode};
+use super::find_node;
 use crate::explain::Record;
 use crate::node::NodeManager;
 
@@ -36,10 +37,7 @@ pub(in crate::service) struct RecordsProcessor(pub(in crate::service) Arc<NodeMa
 impl RecordsProcessor {
     fn respond(&self, body: &[u8]) -> Result<UserMessage, Status> {
         let RecordsRequest { group, peer, is_clock_only } = decode(body)?;
-        let node = self.0.get(&group, &peer).ok_or_else(|| {
-            Status::new(RaftError::ENOENT, format!("Fail to find node {peer} in group {group}"))
-        })?;
-        node.check_cli_enabled()?;
+        let node = find_node(&self.0, &group, &peer)?;
         let records = if is_clock_only { Vec::new() } else { node.recorder() };
         let mut response = RecordsResponse { wall_ms: node.inner().env.wall_ms(), records };
         loop {

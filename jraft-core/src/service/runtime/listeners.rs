@@ -17,6 +17,7 @@ use crate::service::admin::records::RecordsProcessor;
 use crate::service::admin::reports::{PortNodes, ReadProcess};
 use crate::service::error::StartError;
 use crate::service::processors::Registry;
+use crate::service::seeds;
 
 /// The open listeners by address, and the nodes that they serve.
 pub(in crate::service) struct Listeners {
@@ -142,7 +143,8 @@ impl Listeners {
         let backups = BackupProcessor::new(Arc::clone(&self.manager));
         let admin: [Arc<dyn UserProcessor>; 3] =
             [Arc::new(records), Arc::new(backups), Arc::clone(&nodes) as _];
-        registry.add(&[&admin, processors].concat()).map_err(duplicate_error)?;
+        let seeds = seeds::processors::processors(&self.manager);
+        registry.add(&[&admin, &seeds[..], processors].concat()).map_err(duplicate_error)?;
         {
             let mut registries = self.registries.lock();
             registries.retain(|registry| registry.strong_count() > 0);

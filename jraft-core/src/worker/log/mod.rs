@@ -56,7 +56,7 @@ pub(crate) enum Command {
     /// Save metadata that records a data loss, then make the engine stop reporting that loss.
     RecordDataLoss {
         slot: u64,
-        meta: RaftMeta,
+        meta: Box<RaftMeta>,
         reply: Reply<()>,
     },
     /// Report the group's durable writes and errors to the node that owns `inbox`.
@@ -187,7 +187,7 @@ impl LogThread {
         slot: u64,
         meta: RaftMeta,
     ) -> Result<(), StorageError> {
-        self.request(|reply| Command::RecordDataLoss { slot, meta, reply }).await
+        self.request(|reply| Command::RecordDataLoss { slot, meta: Box::new(meta), reply }).await
     }
 
     /// Registers a node's `inbox` to receive the IDs of the group's durable writes, and its errors.

@@ -53,7 +53,9 @@ impl State {
                 actions.extend(self.sets_of_members().map(|voters| ResetPeers { member, voters }));
             }
             Kind::DiscardDatabase => {
-                let is_committed = |(from, last): &(LeadershipId, Index)| *last <= self.leadership(*from).committed;
+                let is_committed = |(from, last): &(LeadershipId, Index)| {
+                    *last <= self.leadership(*from).committed
+                };
                 let discard = |(from, last)| DiscardDatabase { member, from, last };
                 actions.extend(sent.filter(is_committed).map(discard));
             }

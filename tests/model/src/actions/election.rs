@@ -82,9 +82,10 @@ impl State {
     /// `promotable`.
     fn may_be_voter(&self, member: Address) -> bool {
         let log = &self.members[member].disk.log;
+        let is_forced = self.members[member].forced_voters().is_some();
         let mut indexes = self.members[member].committed..=log.len();
         self.conf(member).all_voters().contains(member)
-            || indexes.any(|index| log.conf_at(index).all_voters().contains(member))
+            || (!is_forced && indexes.any(|index| log.conf_at(index).all_voters().contains(member)))
     }
 
     /// Models `is_barred_from_voting`.

@@ -39,9 +39,8 @@ impl State {
             numbers[address] != 0 && numbers[address] == conf.incarnations[address]
         };
         let mut directories = self.moved.iter().filter(|numbers| is_recorded(numbers, voter));
-        directories.any(|numbers| {
-            voters.iter().any(|other| other != voter && is_recorded(numbers, other))
-        })
+        directories
+            .any(|numbers| voters.iter().any(|other| other != voter && is_recorded(numbers, other)))
     }
 
     /// Starts `member` with the directory that `owner` has in the state `before`.

@@ -124,7 +124,7 @@ impl Node {
     fn persist(&mut self, write: Write) {
         let log = &mut self.disk.log;
         match write {
-            Write::Meta(meta) => self.disk.meta = meta,
+            Write::Meta(meta) => self.disk.meta = *meta,
             Write::Log(LogChange::Append(slice)) => log.extend_from_slice(slice.entries()),
             Write::Log(LogChange::TruncateSuffix(last_kept)) => log.truncate(last_kept.0 as usize),
             Write::Log(LogChange::Reset(_)) => {

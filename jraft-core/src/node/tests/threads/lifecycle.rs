@@ -60,6 +60,8 @@ impl Fixture {
             id: id(),
             options: NodeOptions::default(),
             initial_conf: "a:1".parse().unwrap(),
+            seeds: None,
+            is_bootstrap_requested: false,
             event_loop: EventLoop::new(env.clone(), ProcessLimits::new(LimitSettings::default())),
             env,
             client: unreachable_client(),

@@ -447,5 +447,5 @@ fn failed_engine_is_not_synced() {
 /// Returns a command that saves the metadata of the group in `slot`, with `write_id` as the term.
 pub(super) fn meta_command(slot: u64, write_id: u64) -> Command {
     let meta = RaftMeta::new(Term(write_id), None);
-    write_command(slot, vec![(Write::Meta(meta), WriteId(write_id))])
+    write_command(slot, vec![(Write::Meta(Box::new(meta)), WriteId(write_id))])
 }

@@ -81,7 +81,7 @@ fn loss_is_cleared_after_metadata_in_log_order() {
     let engine = SlowEngine::default();
     let (mut worker, _) = worker_with_groups(&engine, 1, /* sync */ false);
     let (reply, mut result) = oneshot::channel();
-    execute(&mut worker, Command::RecordDataLoss { slot: 0, meta: RaftMeta::default(), reply });
+    execute(&mut worker, Command::RecordDataLoss { slot: 0, meta: Box::default(), reply });
     worker.end_batch();
     assert_eq!(engine.0.lock().calls, ["save_meta", "clear_data_loss"]);
     assert!(matches!(result.try_recv(), Err(TryRecvError::Empty)));

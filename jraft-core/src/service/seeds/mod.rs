@@ -1,0 +1,10 @@
+//! Creates and joins a group whose members have seeds.
+//!
+//! [`jraft_consensus::membership::join`] explains the rules. Both procedures start with a `survey`,
+//! which finds the nodes of the group. `init` then creates the group on all of them, and `join`
+//! asks their leader for membership. `processors` serves the two requests.
+
+pub(crate) mod init;
+pub(super) mod join;
+pub(super) mod processors;
+mod survey;

@@ -1,0 +1,233 @@
+//! Members with seeds, and the founder of a group that has an initial configuration instead.
+//!
+//! The simulator's `life_cycle` combines these procedures with faults. The tests here check what an
+//! operator is told.
+#![cfg(all(feature = "wal", feature = "sim"))]
+
+use std::sync::Arc;
+
+use jraft_core::status::Check;
+use jraft_core::{AppHandle, Error, RaftError, RaftGroupBuilder, RaftGroupService};
+use jraft_storage::sim_disk::SimDisk;
+
+use crate::support::counter::Counter;
+use crate::support::{in_virtual_time, runtime_builder, sleep_ms, wait_until};
+
+type Member = RaftGroupService<AppHandle<Counter>>;
+
+const SEEDS: &str = "a:1,b:1,c:1";
+
+fn builder(group: &str, address: &str, disk: &SimDisk) -> RaftGroupBuilder {
+    let runtime = runtime_builder().disk(Arc::new(disk.clone())).build().unwrap();
+    RaftGroupService::builder(group, address).runtime(&runtime).data_dir("/data")
+}
+
+async fn start(address: &str, disk: &SimDisk) -> Member {
+    builder("g", address, disk).seeds(SEEDS).start_app(Counter::default()).await.unwrap()
+}
+
+/// Creates a group of the seeds, whose counter is 100.
+async fn create() -> (Vec<Member>, [SimDisk; 3]) {
+    let disks = [1, 2, 3].map(SimDisk::new);
+    let mut members = Vec::new();
+    for (address, disk) in SEEDS.split(',').zip(&disks) {
+        members.push(start(address, disk).await);
+    }
+    assert_eq!(members[0].init().await.unwrap().to_string(), SEEDS);
+    members[0].handle().propose(100).await.unwrap();
+    (members, disks)
+}
+
+/// Waits until `member` gives a reason with `text` for not being a member.
+async fn wait_for_problem(member: &Member, text: &str) {
+    let problem = || member.node().report().failed_checks.remove(&Check::Member);
+    wait_until(|| problem().is_some_and(|problem| problem.contains(text))).await;
+}
+
+async fn read(member: &Member) -> i64 {
+    wait_until(|| member.node().report().is_ready()).await;
+    member.handle().read(|counter| counter.0).await.unwrap()
+}
+
+#[track_caller]
+fn assert_rejected(error: &Error, code: RaftError, text: &str) {
+    let has_reason = error.status().is(code) && error.to_string().contains(text);
+    assert!(error.is_rejected() && has_reason, "{error}");
+}
+
+#[test]
+fn init_needs_all_seeds_and_happens_once() {
+    in_virtual_time(async {
+        let first = start("a:1", &SimDisk::new(1)).await;
+        wait_for_problem(&first, "for `jraft-admin init`").await;
+        let second = start("b:1", &SimDisk::new(2)).await;
+        assert_rejected(&first.init().await.unwrap_err(), RaftError::EHOSTDOWN, "c:1");
+
+        let third = start("c:1", &SimDisk::new(3)).await;
+        first.init().await.unwrap();
+        assert_rejected(&second.init().await.unwrap_err(), RaftError::EEXISTS, "the group exists");
+        drop(third);
+    });
+}
+
+#[test]
+fn init_is_refused_at_once_after_all_seeds_have_lost_their_disks() {
+    in_virtual_time(async {
+        let (seeds, _) = create().await;
+        let survivor = start("d:1", &SimDisk::new(4)).await;
+        assert_eq!(read(&survivor).await, 100);
+        for seed in seeds {
+            seed.shutdown().await.unwrap();
+        }
+        sleep_ms(15_000).await;
+
+        let mut seeds = Vec::new();
+        for (address, disk) in SEEDS.split(',').zip([5, 6, 7].map(SimDisk::new)) {
+            seeds.push(start(address, &disk).await);
+        }
+        assert_rejected(&seeds[0].init().await.unwrap_err(), RaftError::EEXISTS, "d:1");
+        wait_for_problem(&seeds[1], "the group of d:1").await;
+    });
+}
+
+#[test]
+fn init_refuses_copies_of_one_directory() {
+    in_virtual_time(async {
+        let disk = SimDisk::new(1);
+        let first = start("a:1", &disk).await;
+        let _others = [start("b:1", &disk.fork()).await, start("c:1", &SimDisk::new(3)).await];
+        assert_rejected(&first.init().await.unwrap_err(), RaftError::EINVAL, "b:1 has a copy");
+    });
+}
+
+#[test]
+fn copy_of_running_member_stops() {
+    in_virtual_time(async {
+        let (members, disks) = create().await;
+        let copy = start("d:1", &disks[2].fork()).await;
+        let error = copy.stopped().await.to_string();
+        assert!(error.contains("a copy of the data directory of c:1, which is running"), "{error}");
+        assert_eq!(members[0].node().members().to_string(), SEEDS);
+    });
+}
+
+#[test]
+fn moved_member_without_quorum_says_what_to_do() {
+    in_virtual_time(async {
+        let (mut members, disks) = create().await;
+        sleep_ms(2000).await;
+        for member in members.drain(1..) {
+            member.shutdown().await.unwrap();
+        }
+        let moved = start("d:1", &disks[2]).await;
+        wait_for_problem(&moved, "docs/tasks/group/addresses.md").await;
+        let _returned = start("b:1", &disks[1]).await;
+        assert_eq!(read(&moved).await, 100);
+        assert_eq!(moved.node().members().to_string(), "a:1,b:1,d:1");
+    });
+}
+
+#[test]
+fn removed_member_says_so_after_restart() {
+    in_virtual_time(async {
+        let (mut members, disks) = create().await;
+        members.pop().unwrap().shutdown().await.unwrap();
+        wait_until(|| members.iter().any(|member| member.node().is_leader())).await;
+        let leader = members.iter().map(Member::node).find(|node| node.is_leader()).unwrap();
+        leader.remove_peer("c:1".parse().unwrap()).await.unwrap();
+
+        let removed = start("c:1", &disks[2]).await;
+        wait_for_problem(&removed, "start with an empty one").await;
+        assert!(removed.node().report().removed);
+        sleep_ms(60_000).await;
+        assert_eq!(leader.members().to_string(), "a:1,b:1");
+    });
+}
+
+#[test]
+fn contradictory_settings_are_rejected() {
+    in_virtual_time(async {
+        let builder = || builder("g", "d:1", &SimDisk::new(1));
+        for (builder, reason) in [
+            (builder().seeds(SEEDS).initial_conf("d:1"), "both seeds and an initial configuration"),
+            (builder().seeds(""), "its list of seeds is empty"),
+            (builder().seeds("0.0.0.0:1"), "a seed is a wildcard"),
+            (builder().join_as_learner(), "a learner needs seeds"),
+            (builder().seeds(SEEDS).configure(|options| options.disable_cli = true), "disable_cli"),
+            (builder().seeds(SEEDS).recover_from("/backup"), "only the seeds are restored"),
+        ] {
+            let error = builder.start_app(Counter::default()).await.unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+        }
+    });
+}
+
+#[test]
+fn renamed_group_does_not_start() {
+    in_virtual_time(async {
+        let disk = SimDisk::new(1);
+        start("a:1", &disk).await.shutdown().await.unwrap();
+        let renamed = || builder("h", "a:1", &disk).seeds(SEEDS);
+        let error = renamed().start_app(Counter::default()).await.unwrap_err().to_string();
+        assert!(error.contains("/data holds the group g, and not h"), "{error}");
+        drop(renamed().shared_data_dir("/data").start_app(Counter::default()).await.unwrap());
+    });
+}
+
+/// Starts the member that creates the group alone, on an empty disk.
+async fn start_founder(seed: u64) -> Member {
+    let builder = builder("g", "a:1", &SimDisk::new(seed)).initial_conf("a:1");
+    builder.start_app(Counter::default()).await.unwrap()
+}
+
+/// Grows a group from its founder, stops that, and returns the disks of the other two members.
+async fn grow_and_stop() -> [SimDisk; 2] {
+    let founder = start_founder(1).await;
+    founder.handle().propose(100).await.unwrap();
+    let disks = [2, 3].map(SimDisk::new);
+    let others = start_others(&disks).await;
+    founder
+        .node()
+        .change_peers(SEEDS.split(',').map(|peer| peer.parse().unwrap()).collect())
+        .await
+        .unwrap();
+    for member in &others {
+        assert_eq!(read(member).await, 100);
+    }
+    for member in [founder].into_iter().chain(others) {
+        member.shutdown().await.unwrap();
+    }
+    disks
+}
+
+async fn start_others(disks: &[SimDisk; 2]) -> [Member; 2] {
+    let start = |address, disk| builder("g", address, disk).start_app(Counter::default());
+    [start("b:1", &disks[0]).await.unwrap(), start("c:1", &disks[1]).await.unwrap()]
+}
+
+#[test]
+fn wiped_founder_is_repaired() {
+    in_virtual_time(async {
+        let others = start_others(&grow_and_stop().await).await;
+        assert_eq!(others[0].handle().propose(1).await.unwrap(), 101);
+        // The leader retries less often meanwhile.
+        sleep_ms(15_000).await;
+        assert_eq!(read(&start_founder(4).await).await, 101);
+    });
+}
+
+#[test]
+fn second_group_of_wiped_founder_stops_serving() {
+    in_virtual_time(async {
+        let disks = grow_and_stop().await;
+        let founder = start_founder(4).await;
+        assert_eq!(read(&founder).await, 0);
+
+        let _others = start_others(&disks).await;
+        wait_until(|| !founder.node().report().is_ready()).await;
+        for _ in 0..5 {
+            let error = founder.handle().propose(1).await.unwrap_err();
+            assert!(error.is_rejected() && error.to_string().contains("split-brain.md"), "{error}");
+        }
+    });
+}
