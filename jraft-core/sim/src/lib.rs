@@ -117,6 +117,8 @@ mod adapters;
 mod cluster;
 mod failure;
 mod file;
+#[cfg(test)]
+mod life_cycle;
 mod old_commands;
 mod page;
 mod rng;
