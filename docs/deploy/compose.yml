@@ -1,5 +1,9 @@
 # Three members, Prometheus and Grafana on one machine:
-#   docker compose -f docs/deploy/compose.yml up --build
+#   docker compose -f docs/deploy/compose.yml up --build --detach
+#
+# The members never create a group by themselves, so lost volumes cannot result in an empty one.
+# Create it once:
+#   docker compose -f docs/deploy/compose.yml exec a jraft-admin a:8081 init
 #
 # Grafana is at http://127.0.0.1:3000, Prometheus at http://127.0.0.1:9090. To send a command:
 #   docker compose -f docs/deploy/compose.yml exec a counter-client counter a:8081,b:8081,c:8081 add 5
@@ -12,15 +16,15 @@ x-member: &member
 services:
   a:
     <<: *member
-    command: counter-server /data counter a:8081 a:8081,b:8081,c:8081 --listen 0.0.0.0:8081 --status 0.0.0.0:9090
+    command: counter-server /data counter a:8081 --seeds a:8081,b:8081,c:8081 --listen 0.0.0.0:8081 --status 0.0.0.0:9090
     volumes: ["data-a:/data"]
   b:
     <<: *member
-    command: counter-server /data counter b:8081 a:8081,b:8081,c:8081 --listen 0.0.0.0:8081 --status 0.0.0.0:9090
+    command: counter-server /data counter b:8081 --seeds a:8081,b:8081,c:8081 --listen 0.0.0.0:8081 --status 0.0.0.0:9090
     volumes: ["data-b:/data"]
   c:
     <<: *member
-    command: counter-server /data counter c:8081 a:8081,b:8081,c:8081 --listen 0.0.0.0:8081 --status 0.0.0.0:9090
+    command: counter-server /data counter c:8081 --seeds a:8081,b:8081,c:8081 --listen 0.0.0.0:8081 --status 0.0.0.0:9090
     volumes: ["data-c:/data"]
 
   prometheus:

@@ -41,8 +41,12 @@ pub struct ServerArgs {
     pub me: PeerId,
     /// Initial members, including this node: host:port,host:port,host:port. Use - to wait to be
     /// added to an existing group
-    #[arg(value_parser = parse_initial_conf, allow_hyphen_values = true)]
-    pub peers: Configuration,
+    #[arg(value_parser = parse_initial_conf, required_unless_present = "seeds")]
+    pub peers: Option<Configuration>,
+    /// Instead of PEERS: join the group of these nodes, or wait for `jraft-admin init`. The command
+    /// then stays right if the node loses its disk, or if the members change
+    #[arg(long, value_name = "A,B,C", value_parser = parse_members, conflicts_with = "peers")]
+    pub seeds: Option<Configuration>,
     /// Run this many groups, which share the port and the data directory: GROUP, GROUP-1, GROUP-2
     /// and so on
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
@@ -118,6 +122,10 @@ a fourth node, which waits to be added to the group
   counter-server data/4 counter 127.0.0.1:8084 -
 and, in another terminal
   counter-client counter 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 add 5
+
+With seeds, nodes join and move by themselves. Start three or more like this, and create the group once:
+  counter-server data/1 counter 127.0.0.1:8081 --seeds 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
+  jraft-admin 127.0.0.1:8081 init
 
 Node options are read from a file; --set overrides them:
   counter-server data/1 counter SELF PEERS --options node.toml --set election_timeout_ms=500
@@ -285,8 +293,11 @@ fn serve_clients<A: Application<Command = Add, Reply = Option<i64>>>(
 pub fn builder(args: &ServerArgs, options: NodeOptions, runtime: &Runtime) -> RaftGroupBuilder {
     let builder = RaftGroupService::builder(args.group.clone(), args.me.clone())
         .runtime(runtime)
-        .initial_conf(args.peers.clone())
         .options(options);
+    let builder = match &args.seeds {
+        Some(seeds) => builder.seeds(seeds.clone()),
+        None => builder.initial_conf(args.peers.clone().unwrap_or_default()),
+    };
     let builder = match args.groups {
         1 => builder.data_dir(&args.data_dir),
         _ => builder.shared_data_dir(&args.data_dir),

@@ -18,7 +18,8 @@ fn commands_in_compose_file_are_valid() {
         let command = text(&services[name]["command"]).split(' ');
         let args = ServerArgs::try_parse_from(command).unwrap();
         assert_eq!(args.me.to_string(), format!("{name}:8081"));
-        assert!(args.peers.contains(&args.me) && args.status.is_some(), "{args:?}");
+        let is_seed = args.seeds.as_ref().is_some_and(|seeds| seeds.contains(&args.me));
+        assert!(is_seed && args.status.is_some(), "{args:?}");
         // A volume name needs more than one letter, because Docker interprets `c:/data` as a
         // Windows path.
         let (volume, _) = text(&services[name]["volumes"][0]).split_once(':').unwrap();

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use jraft_core::admin::CliService;
 use jraft_core::{GroupTime, RequestId, Runtime};
 use jraft_example::cluster::{Cluster, reserve_ports};
 use jraft_example::{real_time, settings::Settings};
@@ -323,6 +324,39 @@ async fn kv_replicates_and_recovers_from_snapshots() {
         assert_eq!(member.send("GET /kv/b", "").await, ok("newer"));
         assert_eq!(member.send("GET /kv/c/d", "").await, ok("c/d"));
     }
+}
+
+#[tokio::test]
+async fn registry_joins_by_itself_and_wakes_polls_only_for_changes() {
+    let dir = tempfile::tempdir().unwrap();
+    let peers = three_addresses();
+    let start = |me: &String| HttpMember::start("registry", me, &peers[0], dir.path());
+    let members: Vec<HttpMember> = peers.iter().map(start).collect();
+    let cli = CliService::new(&Runtime::new().unwrap());
+    let group = "registry".parse().unwrap();
+    let seed = peers[0].parse().unwrap();
+    cli.init(&group, &seed).await.unwrap();
+    for peer in &peers {
+        let peer = peer.parse().unwrap();
+        let has_joined = async || cli.node_report(&group, &peer).await.unwrap().is_ready();
+        let joined = async {
+            while !has_joined().await {
+                sleep_ms(20)
+            }
+        };
+        real_time::timeout(Duration::from_secs(60), joined).await.expect("the member must join");
+    }
+
+    let first_poll = members[2].send("GET /services/web/after/0", "");
+    let (registered, (_, list)) =
+        tokio::join!(members[1].send("PUT /services/web/a:80", ""), first_poll);
+    assert_eq!(registered.0, 200);
+    let revision = list.strip_prefix("revision ").unwrap().strip_suffix("\na:80\n").unwrap();
+
+    assert_eq!(members[0].send("PUT /services/web/a:80", "").await.0, 200);
+    assert_eq!(members[0].send("GET /services/web", "").await.1, list, "a renewal is no change");
+    let expired = members[0].send(&format!("GET /services/web/after/{revision}"), "").await;
+    assert_eq!(expired, (200, "revision 0\n".to_owned()));
 }
 
 #[tokio::test]
