@@ -27,13 +27,14 @@ add_note() {
 # new_group [PROGRAM]
 new_group() {
   reset_project
-  for n in 1 2 3; do start "${1:-member-v2}" $n --members "$JRAFT_PEERS"; done
+  for n in 1 2 3; do start "${1:-member-v2}" $n; done
+  jraft-admin init
   add_note
 }
 
 new_cluster() {
   reset_project
-  for n in 1 2 3; do start machine $n --seeds "$JRAFT_PEERS"; done
+  for n in 1 2 3; do start machine $n; done
   jraft-admin cluster init --shards 8
   add_note
 }
