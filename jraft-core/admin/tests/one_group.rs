@@ -44,7 +44,7 @@ impl Admin {
     fn change_members(&self, command: &[&str]) -> Vec<String> {
         let (exit, out, err) = self.run(command);
         let voters: Vec<String> = out.lines().map(str::to_owned).collect();
-        let list = format!("change it to {}.", voters.join(","));
+        let list = format!("The voters are {}.", voters.join(","));
         assert!(exit == 0 && err.contains(&list) && err.lines().count() == 1, "{command:?}: {err}");
         voters
     }
