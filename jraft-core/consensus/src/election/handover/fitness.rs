@@ -216,15 +216,10 @@ impl NodeState {
     /// member can tell overload from a long link or a slow disk.
     fn estimate_commit_latency(&mut self, now: MonoTime) {
         let own_write = self.write_latency(now);
-        let has_queue_on_link = self.is_limited_by_bandwidth(now);
         let leadership = self.leadership.required_mut();
         let reports = &leadership.reports;
         let time_to_persist = |peer: &Replicator| {
-            // The recent minimum excludes a queue, but takes seconds to follow a slower link.
-            let round_trip = match peer.flow_control().round_trip() {
-                Some(min_nanos) if has_queue_on_link => Duration::from_nanos(min_nanos),
-                _ => peer.heartbeats.round_trip,
-            };
+            let round_trip = round_trip_without_queue(peer);
             let write_ms = reports.fitness(&peer.peer).map_or(0, |fitness| fitness.write_ms);
             round_trip + from_millis(write_ms)
         };
@@ -242,6 +237,17 @@ impl NodeState {
         }
         self.health.commit_latency_ms = to_millis(commit);
     }
+}
+
+/// Returns a lower bound of the round trip to `peer` on a link without a queue.
+///
+/// The recent minimum is one, but takes seconds to follow a link that has become slower. The part
+/// of the last round trip that the data in flight cannot explain follows at once.
+fn round_trip_without_queue(peer: &Replicator) -> Duration {
+    let flow_control = peer.flow_control();
+    let queueing_delay = flow_control.max_queueing_delay(peer.inflight_bytes());
+    let recent_minimum = Duration::from_nanos(flow_control.round_trip().unwrap_or(0));
+    recent_minimum.max(peer.heartbeats.round_trip.saturating_sub(queueing_delay))
 }
 
 fn is_much_lower(latency: Duration, other: Duration) -> bool {
