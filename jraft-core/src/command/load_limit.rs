@@ -12,9 +12,9 @@
 //!    Time in which no command is pending does not count.
 //! 2. A sample is *saturated* if it completes no more commands than were pending at its start, and
 //!    their number has not fallen. The backlog of a burst or an election does not saturate it.
-//! 3. After two such samples in a row, the limit is the highest throughput of the last three times
+//! 3. After two such samples in a row, the limit is the median throughput of the last three times
 //!    the [target latency](target_latency). An election or a stall affects only one sample, so it
-//!    neither starts nor lowers the limit.
+//!    neither starts nor lowers the limit. Nor does one sample of cheap commands raise it.
 //! 4. The limit remains for as long as the callers reach it. A sample then lasts a whole target
 //!    latency, because the members' commands take turns in the log.
 
@@ -156,8 +156,10 @@ impl LoadLimit {
     }
 
     fn limit(&self, queue_time: Duration) -> usize {
-        let throughput = self.throughputs.into_iter().fold(0.0, f64::max);
-        let commands = throughput * (self.base_latency + queue_time).as_secs_f64();
+        let mut throughputs = self.throughputs;
+        throughputs.sort_by(f64::total_cmp);
+        let [_, median, _] = throughputs;
+        let commands = median * (self.base_latency + queue_time).as_secs_f64();
         MIN_LIMIT.max(commands.round() as usize)
     }
 
@@ -211,10 +213,18 @@ mod tests {
         assert_eq!(driver.max_pending(), Some(500));
         driver.complete(5000, 2, 499);
         assert_eq!(driver.max_pending(), Some(500));
-        driver.complete(200, 10, 0);
+        driver.complete(100, 10, 0);
         assert_eq!(driver.max_pending(), Some(500));
-        driver.complete(400, 10, 0);
+        driver.complete(500, 10, 0);
         assert_eq!(driver.max_pending(), None);
+    }
+
+    #[test]
+    fn one_sample_of_cheap_commands_does_not_raise_the_limit() {
+        let mut driver = Driver::new();
+        driver.complete(101, 1, 3000);
+        driver.complete(20, 10, 3000);
+        assert_eq!(driver.max_pending(), Some(100));
     }
 
     #[test]
