@@ -14,30 +14,38 @@ use crate::sync::Mutex;
 
 type Response = BoxFuture<'static, Result<UserMessage, RpcError>>;
 
-/// The latest response to commands. The futures of the requests in flight share it.
+/// The latest responses to commands. The futures of the requests in flight share them.
 #[derive(Clone, Default)]
 pub(super) struct LastResponse(Arc<Mutex<Option<Received>>>);
 
+/// The responses of one member. A time is zero if there has been no such response.
 struct Received {
     from: Endpoint,
-    at: MonoTime,
+    applied_at: MonoTime,
     /// When the latest request of which a command was applied had been sent.
     applied_request_sent_at: MonoTime,
+    overloaded_at: MonoTime,
 }
 
 impl LastResponse {
-    /// Records a response that shows a working queue: its commands were applied, or rejected
-    /// because of an overload. `applied_request_sent_at` is `None` in the second case.
-    pub(super) fn record(
-        &self,
-        from: &Endpoint,
-        applied_request_sent_at: Option<MonoTime>,
-        now: MonoTime,
-    ) {
-        let mut last = self.0.lock();
-        let previous = last.as_ref().map(|last| last.applied_request_sent_at);
-        let applied_request_sent_at = previous.max(applied_request_sent_at).unwrap_or_default();
-        *last = Some(Received { from: from.clone(), at: now, applied_request_sent_at });
+    /// Records that `from` has applied commands of the request that was sent at `sent_at`.
+    pub(super) fn record_applied(&self, from: &Endpoint, sent_at: MonoTime, now: MonoTime) {
+        self.update(from, |last| {
+            last.applied_at = now;
+            last.applied_request_sent_at = last.applied_request_sent_at.max(sent_at);
+        });
+    }
+
+    /// Records that `from` has reported an overload.
+    pub(super) fn record_overload(&self, from: &Endpoint, now: MonoTime) {
+        self.update(from, |last| last.overloaded_at = now);
+    }
+
+    /// Returns whether `member` has both applied commands and reported an overload after `since`.
+    pub(super) fn shows_moving_queue(&self, member: &Endpoint, since: MonoTime) -> bool {
+        let last = self.0.lock();
+        let of_member = last.as_ref().filter(|last| last.from == *member);
+        of_member.is_some_and(|last| last.applied_at.min(last.overloaded_at) > since)
     }
 
     /// Makes `response` fail after `timeout`, but extends that for as long as the request seems to
@@ -73,6 +81,18 @@ impl LastResponse {
     fn latest_progress_before(&self, member: &Endpoint, sent_at: MonoTime) -> Option<MonoTime> {
         let last = self.0.lock();
         let last = last.as_ref()?;
-        (last.from == *member && last.applied_request_sent_at <= sent_at).then_some(last.at)
+        let is_queued = last.from == *member && last.applied_request_sent_at <= sent_at;
+        is_queued.then(|| last.applied_at.max(last.overloaded_at))
+    }
+
+    fn update(&self, from: &Endpoint, change: impl FnOnce(&mut Received)) {
+        let mut last = self.0.lock();
+        last.take_if(|last| last.from != *from);
+        change(last.get_or_insert_with(|| Received {
+            from: from.clone(),
+            applied_at: MonoTime::ZERO,
+            applied_request_sent_at: MonoTime::ZERO,
+            overloaded_at: MonoTime::ZERO,
+        }));
     }
 }
