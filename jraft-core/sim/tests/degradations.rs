@@ -71,10 +71,12 @@ fn priority_does_not_return_leadership_to_unfit_member() {
 #[test]
 #[ignore = "takes minutes"]
 fn three_and_five_members_serve_during_every_degradation() {
+    let mut all_plans = Vec::new();
     for degradation in Degradation::ALL {
         for nodes in [3, 5] {
-            assert_no_violations(plans(degradation, nodes, 2).chain(plans(degradation, nodes, 3)));
-            assert_no_violations(plans(degradation, nodes, 4).map(with_priorities));
+            all_plans.extend((2..=8).flat_map(|seed| plans(degradation, nodes, seed)));
+            all_plans.extend(plans(degradation, nodes, 4).map(with_priorities));
         }
     }
+    assert_no_violations(all_plans.into_iter());
 }

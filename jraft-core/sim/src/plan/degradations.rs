@@ -104,6 +104,8 @@ pub fn plan_with_degradation(
         forwarding: true,
         remote_clients: degradation.remote_clients().min(1),
         degradation: Some(degradation),
+        // Other plans lower this capacity, so far that the queue of an overload evicts sessions.
+        thresholds: vec![("request_ids".to_owned(), 262_144)],
         fault_ms: 3000,
         load: Workload { clients: 1, think_time: (100_000, 400_000), ..default.load },
         ..default
