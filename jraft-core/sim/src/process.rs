@@ -10,7 +10,7 @@ use jraft_core::env::{Env, Spawner};
 use jraft_core::internal::RuntimeBuilderExt;
 use jraft_core::{Runtime, RuntimeBuilder};
 use jraft_spi::rpc::RaftRpcFactory;
-use jraft_spi::{Endpoint, PeerId, RuntimeOptions};
+use jraft_spi::{Endpoint, NodeOptions, PeerId, RuntimeOptions};
 use jraft_storage::sim_disk::{Crash, SimDisk};
 use parking_lot::Mutex;
 
@@ -48,6 +48,17 @@ pub(crate) struct Site {
 
 pub(crate) fn address(host: usize) -> Endpoint {
     Endpoint::new(format!("m{host}"), 1)
+}
+
+/// Returns the options of a long run, in which new members need snapshots.
+pub(crate) fn options_with_short_log() -> NodeOptions {
+    let mut options = NodeOptions::default();
+    // Fewer heartbeats make a run faster.
+    options.raft.election_heartbeat_factor = 3;
+    options.raft.snapshot_log_bytes = 8000;
+    options.raft.log_retention_bytes = 0;
+    options.runtime.wal_segment_bytes = 256 << 10;
+    options
 }
 
 impl Site {

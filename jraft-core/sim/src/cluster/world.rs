@@ -21,7 +21,7 @@ use super::histories::Histories;
 use super::observer::Observer;
 use super::outages::Outages;
 pub(super) use crate::process::address;
-use crate::process::{Site, Wrappers};
+use crate::process::{Site, Wrappers, options_with_short_log};
 use crate::rng::SimRng;
 
 /// The number of addresses for machines. It is also the index of the operator's host.
@@ -364,12 +364,7 @@ impl<S: Sharded> Drop for World<S> {
 }
 
 fn options() -> NodeOptions {
-    let mut options = NodeOptions::default();
-    // Fewer heartbeats make a run faster, and a short log makes replicas need snapshots.
-    options.raft.election_heartbeat_factor = 3;
-    options.raft.snapshot_log_bytes = 8000;
-    options.raft.log_retention_bytes = 0;
-    options.runtime.wal_segment_bytes = 256 << 10;
+    let mut options = options_with_short_log();
     options.runtime.min_free_disk_bytes = 0;
     // A store measures this in real time, which must not affect a run.
     options.evaluation_timeout_ms = 3_600_000;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jraft_core::env::Env;
 use jraft_core::status::NodeReport;
-use jraft_core::{App, AppHandle, NodeOptions, PeerId, RaftGroupService, Runtime, Status};
+use jraft_core::{App, AppHandle, PeerId, RaftGroupService, Runtime, Status};
 use jraft_spi::rpc::RaftRpcFactory;
 use jraft_storage::sim_disk::SimDisk;
 use parking_lot::Mutex;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checks::{Checks, Writes};
 use crate::cluster::histories::Histories;
-use crate::process::{Site, Wrappers, address};
+use crate::process::{Site, Wrappers, address, options_with_short_log};
 use crate::rng::SimRng;
 
 /// The number of addresses for members. It is also the index of the operator's host.
@@ -87,7 +87,7 @@ impl World {
         };
         let hosts: Vec<Host> = (0..=HOSTS).map(|_| new_host()).collect();
         Self {
-            operator: site.start(HOSTS, &hosts[HOSTS].disk, options().runtime, &()),
+            operator: site.start(HOSTS, &hosts[HOSTS].disk, options_with_short_log().runtime, &()),
             histories: Histories::new(&site.executor),
             site,
             rng,
@@ -111,11 +111,16 @@ impl World {
             return;
         }
         let observed = Observed { host, histories: &self.histories };
-        let runtime = runtime.insert(self.site.start(host, disk, options().runtime, &observed));
+        let runtime = runtime.insert(self.site.start(
+            host,
+            disk,
+            options_with_short_log().runtime,
+            &observed,
+        ));
         let seeds: Vec<String> = (0..SEEDS).map(|seed| address(seed).to_string()).collect();
         let builder = RaftGroupService::builder(GROUP, peer(host)).seeds(seeds.join(","));
         let builder = if *is_learner { builder.join_as_learner() } else { builder };
-        let builder = builder.runtime(runtime).data_dir("/data").options(options());
+        let builder = builder.runtime(runtime).data_dir("/data").options(options_with_short_log());
 
         *process = Arc::default();
         let process = Arc::clone(process);
@@ -261,16 +266,6 @@ async fn run_client(handle: &AppHandle<Numbers>, env: &Env, writes: &Mutex<Write
             writes.lock().lost.get_or_insert(missing);
         }
     }
-}
-
-fn options() -> NodeOptions {
-    let mut options = NodeOptions::default();
-    // Fewer heartbeats make a run faster, and a short log makes new members need snapshots.
-    options.raft.election_heartbeat_factor = 3;
-    options.raft.snapshot_log_bytes = 8000;
-    options.raft.log_retention_bytes = 0;
-    options.runtime.wal_segment_bytes = 256 << 10;
-    options
 }
 
 /// Shows the requests of one host to the checks of Raft's invariants.
