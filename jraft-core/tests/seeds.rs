@@ -1,7 +1,7 @@
 //! Members with seeds, and the founder of a group that has an initial configuration instead.
 //!
 //! The simulator's `life_cycle` combines these procedures with faults. The tests here check what an
-//! operator is told.
+//! operator sees.
 #![cfg(all(feature = "wal", feature = "sim"))]
 
 use std::sync::Arc;

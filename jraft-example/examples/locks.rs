@@ -21,7 +21,7 @@
 //! expired. Clients therefore send the lock's token to the protected resource, which rejects any
 //! token lower than the highest it has seen.
 //!
-//! **Outages.** Nobody can renew a lock while the group has no leader. A new leader therefore
+//! **Outages.** No lock can be renewed while the group has no leader. A new leader therefore
 //! starts the time of every lock again, as etcd does for its leases.
 //!
 //! **Retries.** A client that gets no response retries with the same `Idempotency-Key` header, a

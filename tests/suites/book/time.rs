@@ -25,7 +25,7 @@ impl App for Locks {
 
     fn on_time(&mut self, context: &ApplyContext) {
         self.now = context.time;
-        // Nobody can renew a lock without a leader, so a new leader extends them all.
+        // No lock can be renewed without a leader, so a new leader extends them all.
         if self.term != context.id.term.0 {
             self.term = context.id.term.0;
             self.held.values_mut().for_each(|(expiry, ttl)| *expiry = context.time + *ttl);

@@ -15,7 +15,7 @@
 //!
 //! After every start, a member sends a [`JoinRequest`] to the leader, until that confirms its
 //! membership. The member persists its address then, or when a committed configuration records its
-//! directory. The leader tells these cases apart:
+//! directory. The leader distinguishes these cases:
 //!
 //! | the configuration lists | the directory has been a member | the leader |
 //! | --- | --- | --- |
@@ -57,7 +57,7 @@ pub struct Seeds {
     pub joins_as_learner: bool,
 }
 
-/// What a member tells the leader about itself.
+/// What a member reports to the leader about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct JoinRequest {
     /// The member's current address.

@@ -47,7 +47,7 @@ impl Group {
         self.state(0).decide_join(&self.state(i).join_request(), self.now)
     }
 
-    /// Makes the change that node 0 decides on for node `i`, and tells that node.
+    /// Makes the change that node 0 decides on for node `i`, and responds to that node.
     fn join(&mut self, i: usize) {
         if let JoinDecision::Change(change) = self.decision(i).unwrap() {
             self.complete_change(0, &change);
@@ -249,7 +249,7 @@ fn directory_of_one_voter_is_not_readmitted_as_another() {
 }
 
 #[test]
-fn leader_without_seeds_adds_nobody() {
+fn leader_without_seeds_adds_no_member() {
     let mut group = Group::created(1);
     group.members[0].seeds = None;
     group.restart(0);
