@@ -32,8 +32,7 @@ impl Sender {
         // Another member would add the retries to the same queue, and has no limit yet.
         let is_queued = has_timed_out && self.last_response.shows_moving_queue(&to, sent_at);
         if has_timed_out && !is_queued {
-            let avoid_until = self.env.clock.now() + AVOID_MEMBER_FOR;
-            self.unresponsive = Some(Unresponsive { member: to.clone(), avoid_until });
+            self.avoid(&to);
         }
 
         let mut decoded = self.decode_response(&to, response, calls.len());
@@ -91,6 +90,11 @@ impl Sender {
             }
             (None, None) => {}
         }
+    }
+
+    fn avoid(&mut self, member: &Endpoint) {
+        let avoid_until = self.env.clock.now() + AVOID_MEMBER_FOR;
+        self.unresponsive = Some(Unresponsive { member: member.clone(), avoid_until });
     }
 
     fn measure_load(
