@@ -632,7 +632,11 @@ fn with_segment_size(error: std::io::Error, bytes: u64) -> std::io::Error {
         0 => format!("{bytes} bytes"),
         size => format!("{size} MiB"),
     };
-    std::io::Error::new(error.kind(), format!("{error}; the next log segment needs {size}"))
+    let message = format!(
+        "{error}; the next log segment needs {size}, so on a small disk, restart with a lower \
+         `wal_segment_bytes`"
+    );
+    std::io::Error::new(error.kind(), message)
 }
 
 /// Durably removes a segment from the log by renaming it to `spare`, or by deleting it.

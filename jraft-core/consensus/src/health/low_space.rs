@@ -32,7 +32,8 @@ impl NodeState {
 
     pub(super) fn low_space_warning(&self) -> Option<Status> {
         let message = "the disk of the database has less free space than `min_free_disk_bytes`: \
-                       delete data, or enlarge the disk";
+                       delete data, or enlarge the disk. The log needs two segments of \
+                       `wal_segment_bytes` beside the database";
         self.health.disk.is_low_on_space.then(|| Status::new(RaftError::ENOSPC, message))
     }
 
