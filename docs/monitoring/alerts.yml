@@ -177,6 +177,14 @@ groups:
       summary: "A migration or a callback of the application has failed, or is too slow."
       description: "`jraft-admin PEERS status` shows the error."
 
+  - alert: JraftDatabaseProblem
+    expr: max by (job, group) (jraft_database_problem) == 1 unless on (job) jraft_cluster_verdict
+    for: 5m
+    labels: {severity: ticket}
+    annotations:
+      summary: "A database has a stale index, or a read keeps it from reusing space."
+      description: "`jraft-admin PEERS status` shows the problem, and what to do about it."
+
   - alert: JraftCertificateExpires
     expr: jraft_tls_expires_timestamp_seconds - time() < 21 * 86400
     for: 1h

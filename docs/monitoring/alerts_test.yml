@@ -439,6 +439,7 @@ tests:
   - {series: 'jraft_cluster_verdict{job="outage",instance="b"}', values: '2x60'}
   - {series: 'jraft_cluster_verdict{job="diverged",instance="a"}', values: '3x60'}
   - {series: 'jraft_app_failed{job="group",instance="a"}', values: '1x60'}
+  - {series: 'jraft_database_problem{job="group",instance="a"}', values: '1x60'}
   promql_expr_test:
   - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
     eval_time: 20m
@@ -447,3 +448,4 @@ tests:
     - {labels: '{alertname="JraftClusterUnavailable",job="outage"}', value: 1}
     - {labels: '{alertname="JraftClusterInconsistent",job="diverged"}', value: 1}
     - {labels: '{alertname="JraftAppFailed",job="group"}', value: 1}
+    - {labels: '{alertname="JraftDatabaseProblem",job="group"}', value: 1}

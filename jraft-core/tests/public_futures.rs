@@ -189,6 +189,8 @@ fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
         CliService::get_alive_peers(cli, group, conf);
         CliService::get_alive_learners(cli, group, conf);
         CliService::check_hash(cli, group, conf);
+        CliService::query_sql(cli, group, conf, "", Duration::ZERO);
+        CliService::write_sql(cli, group, conf, "", Duration::ZERO);
         CliService::snapshot(cli, group, peer);
         CliService::init(cli, group, conf);
         CliService::add_peer(cli, group, conf, peer);

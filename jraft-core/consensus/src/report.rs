@@ -43,6 +43,14 @@ pub struct NodeReport {
     /// migration, and on the leader an error of `on_time` or `wake_at`, a stuck `apply`, or an
     /// overload. Each is also one of the [`warnings`](Self::warnings).
     pub app_failures: Vec<String>,
+    /// The name and version of the database library of a `StoredApp`, such as `SQLite 3.51.1`, if
+    /// its store reports one.
+    #[serde(default)]
+    pub database_engine: Option<String>,
+    /// The problems of this node's database that do not stop it, such as a stale index. Each is
+    /// also one of the [`warnings`](Self::warnings).
+    #[serde(default)]
+    pub database_problems: Vec<String>,
     /// The node's wall clock, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
     /// The node's estimate of the group time at the moment of `wall_ms`. `None` if

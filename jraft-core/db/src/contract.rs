@@ -268,7 +268,7 @@ fn assert_undone<F: Fixture>(
     match recording {
         Recording::Writes(_) => panic!("a call must fail after an error, or beyond its size limit"),
         Recording::Failed(_) => {}
-        Recording::Aborted(_) => {
+        Recording::Aborted(_) | Recording::Paused(_) => {
             drop(transaction);
             subject.replay(std::slice::from_ref(&before), "header")?;
             transaction = subject.store.begin()?;

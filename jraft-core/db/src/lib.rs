@@ -15,6 +15,8 @@
 
 pub mod contract;
 #[cfg(any(feature = "rows", feature = "sqlite"))]
+mod deadline;
+#[cfg(any(feature = "rows", feature = "sqlite"))]
 mod files;
 #[cfg(feature = "rows")]
 pub mod rows;

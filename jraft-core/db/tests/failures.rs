@@ -24,6 +24,7 @@ on_each_table!(
     retry_gets_original_reply_or_error,
     command_that_is_too_large_fails,
     command_is_not_evaluated_after_its_caller_has_timed_out,
+    only_command_that_is_itself_slow_fails_at_time_limit,
     failing_on_time_shows_in_status_and_is_repaired_by_command,
     endless_on_time_fails_only_two_commands,
     endless_wake_at_is_skipped_after_two_calls,
@@ -116,6 +117,18 @@ fn command_is_not_evaluated_after_its_caller_has_timed_out<S: Table>() {
     assert_contains(service.node().report().app_failures.concat(), "commands are rejected");
     // The rejection has not used up the request ID.
     apply_once(id, "late");
+}
+
+/// To the store, one long sleep looks like a process that was frozen.
+fn only_command_that_is_itself_slow_fails_at_time_limit<S: Table>() {
+    let cluster = Cluster::of_one::<S>();
+    let member = cluster.member(0);
+    for _ in 0..2 {
+        let freeze = cluster.inject(0, "freeze");
+        member.propose(Command::SleepIfExists(freeze, /* is_deleted */ true)).unwrap();
+    }
+    let slow = Command::SleepIfExists(cluster.inject(0, "slow"), /* is_deleted */ false);
+    assert_contains(command_error(member.propose(slow)), "evaluation_timeout_ms");
 }
 
 fn failing_on_time_shows_in_status_and_is_repaired_by_command<S: Table>() {

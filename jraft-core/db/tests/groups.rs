@@ -59,6 +59,10 @@ impl<F: Fixture> StoredApp for Text<F> {
 pub(crate) struct Service<A: StoredApp>(Option<RaftGroupService<StoredHandle<A>>>);
 
 impl<A: StoredApp> Service<A> {
+    pub(crate) fn start(builder: RaftGroupBuilder, app: A) -> Self {
+        Self(Some(block_on(builder.start_stored(app)).unwrap()))
+    }
+
     pub(crate) fn stop(self) {
         block_on(self.into_inner().shutdown()).unwrap();
     }
@@ -101,7 +105,7 @@ pub(crate) fn single(dir: impl AsRef<Path>) -> RaftGroupBuilder {
 }
 
 pub(crate) fn start<A: StoredApp + Default>(builder: RaftGroupBuilder) -> Service<A> {
-    Service(Some(block_on(builder.start_stored(A::default())).unwrap()))
+    Service::start(builder, A::default())
 }
 
 /// Downloads a backup of the group "g" from its leader at `address` into `dir`.

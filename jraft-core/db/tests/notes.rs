@@ -223,6 +223,9 @@ pub(crate) enum Command {
     Fill(usize),
     /// Creates this file, and waits until the test deletes it.
     Block(PathBuf),
+    /// Sleeps between two series of reads if this file exists. Deletes it first, if the flag is
+    /// set.
+    SleepIfExists(PathBuf, bool),
     NeedsVersion2,
 }
 
@@ -308,6 +311,15 @@ impl<S: Table, const V: u32, const RELEASE: u8> StoredApp for Notes<S, V, RELEAS
             Command::Put(key, value) => S::put(db, &key, &value)?,
             Command::Fill(len) => S::put(db, "filled", &"x".repeat(len))?,
             Command::Block(path) => wait_for_deletion(&path),
+            Command::SleepIfExists(path, is_deleted) => {
+                // The rows store reads the clock only once in a while.
+                let read = || (0..100).try_for_each(|_| S::get(db, MISTAKE).map(drop));
+                read()?;
+                if path.exists() && (!is_deleted || std::fs::remove_file(path).is_ok()) {
+                    std::thread::sleep(Duration::from_millis(2100));
+                }
+                read()?;
+            }
             Command::NeedsVersion2 => {}
         }
         Ok(at.id.index.0)

@@ -149,7 +149,7 @@ fn failure_of(store: &Rows, db: &Transaction, call: &Call, run: impl Fn()) -> Ap
         Ok(())
     });
     match recording.unwrap() {
-        Recording::Failed(error) | Recording::Aborted(error) => error,
+        Recording::Failed(error) | Recording::Aborted(error) | Recording::Paused(error) => error,
         other => panic!("{other:?}"),
     }
 }

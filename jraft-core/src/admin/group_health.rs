@@ -67,6 +67,7 @@ pub struct MemberHealth {
     /// The version of this library.
     pub version: Option<String>,
     pub app_version: Option<u32>,
+    pub database_engine: Option<String>,
     pub warnings: Vec<String>,
 }
 
@@ -140,7 +141,9 @@ impl GroupHealth {
         // Operators destroy removed members, so the configuration must be beyond doubt.
         let is_conf_certain = status.is_leader() && problems.is_empty();
         problems.extend(subject.outage());
+        problems.extend(subject.odd_one_out());
         problems.extend(subject.app_problem());
+        problems.extend(subject.database_problem());
         let mut members = Vec::new();
         for peer in status.members() {
             let problem = subject.member_problem(peer);
@@ -350,6 +353,7 @@ impl Subject<'_> {
             apply_p99_us: metrics.and_then(|metrics| p99_us(&metrics.proposals.apply)),
             version: report.map(|report| report.version.clone()),
             app_version: report.map(|report| report.app_version).filter(|version| *version > 0),
+            database_engine: report.and_then(|report| report.database_engine.clone()),
             warnings,
         }
     }

@@ -58,9 +58,8 @@ impl<'a> Subject<'a> {
             Some(Problem::of_group(kind, Verdict::Unavailable, cause, detail))
         };
         let view = self.view;
-        let mut members = view.status.members().filter_map(|member| self.group.nodes.get(member));
         if let Some(halted) = &view.status.halted
-            && (view.status.is_leader() || members.all(|node| node.status.halted.is_some()))
+            && (view.status.is_leader() || self.members().all(|node| node.status.halted.is_some()))
         {
             return problem(ProblemKind::Halted, "halted", halted.reason.message());
         }
@@ -109,6 +108,35 @@ impl<'a> Subject<'a> {
             cause,
             &view.app_failures.join("; "),
         ))
+    }
+
+    /// Returns the first of the members' [`NodeReport::database_problems`].
+    pub(super) fn database_problem(&self) -> Option<Problem> {
+        let problem = self.members().find_map(|node| node.database_problems.first())?;
+        let cause = "a database needs attention";
+        Some(Problem::of_group(ProblemKind::Database, Verdict::AtRisk, cause, problem))
+    }
+
+    /// Names the member that differs, if it alone has applied an entry at which several have
+    /// halted. Their own messages would suggest that they are at fault.
+    pub(super) fn odd_one_out(&self) -> Option<Problem> {
+        let halted_at = |node: &NodeReport| node.status.halted.as_ref().map(|halted| halted.index);
+        let index = self.members().filter_map(halted_at).min()?;
+        let halted_count = self.members().filter(|node| halted_at(node) == Some(index)).count();
+        let applied: Vec<_> = self.members().filter(|node| node.status.applied >= index).collect();
+        let (2.., [odd]) = (halted_count, &applied[..]) else { return None };
+        let detail = format!(
+            "{} is the odd one out: no other member has applied entry {index}, and {halted_count} \
+             have halted there. See docs/tasks/state-divergence.md",
+            odd.status.id
+        );
+        let cause = "the members disagree on an entry";
+        Some(Problem::of_group(ProblemKind::Diverged, Verdict::AtRisk, cause, &detail))
+    }
+
+    /// Returns the reports of the members that have responded.
+    fn members(&self) -> impl Iterator<Item = &NodeReport> {
+        self.view.status.members().filter_map(|member| self.group.nodes.get(member))
     }
 
     /// Returns the voters that must not be stopped now, because the group would lose its quorum or

@@ -49,6 +49,8 @@ pub struct ProcessHealth {
     pub removed: usize,
     /// The highest application version of its nodes.
     pub app_version: Option<u32>,
+    /// The database library of one of its nodes.
+    pub database_engine: Option<String>,
     pub warnings: Vec<String>,
 }
 
@@ -185,6 +187,7 @@ fn assess_processes(inventory: &Inventory, groups: &[GroupHealth]) -> Vec<Proces
             unhealthy: 0,
             removed: 0,
             app_version: None,
+            database_engine: None,
             warnings: listing.error().map(|error| error.message().to_owned()).into_iter().collect(),
         };
         processes.insert(address, process);
@@ -208,6 +211,9 @@ fn assess_processes(inventory: &Inventory, groups: &[GroupHealth]) -> Vec<Proces
             process.unhealthy += usize::from(member.unhealthy);
             process.removed += usize::from(member.kind == Membership::Removed);
             process.app_version = process.app_version.max(member.app_version);
+            if process.database_engine.is_none() {
+                process.database_engine.clone_from(&member.database_engine);
+            }
         }
     }
 

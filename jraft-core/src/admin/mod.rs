@@ -15,6 +15,7 @@ mod rebalance;
 mod records;
 mod replace;
 mod route_table;
+mod sql;
 #[cfg(test)]
 mod tests;
 mod upgrade_state;
@@ -25,6 +26,7 @@ pub use jraft_spi::Cause;
 pub use self::cli_service::{CliService, GroupResults};
 pub use self::route_table::RouteTable;
 pub use crate::command::hash_check::checker::{HashCheck, StateHash};
+pub use crate::command::sql::{SqlResult, SqlTable, SqlValue};
 pub use crate::explain::{Diagnosis, Record, explain, explain_no_leader, timeline};
 
 /// What the status page, `jraft-cluster` and `jraft-admin` share.

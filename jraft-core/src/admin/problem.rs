@@ -73,6 +73,8 @@ pub enum ProblemKind {
     Halted,
     /// A migration or a callback has failed, or is too slow.
     AppFailure,
+    /// A database serves, but has a stale index or another problem.
+    Database,
     /// A process does not respond.
     Down,
     /// A process responds to the observer, but another one cannot reach it.

@@ -64,6 +64,7 @@ mod read;
 mod remote_wait;
 mod requirements;
 mod result;
+pub(crate) mod sql;
 #[cfg(feature = "sim")]
 mod standalone;
 mod start;
@@ -80,6 +81,8 @@ pub(crate) use self::backoff::Backoff;
 pub(crate) use self::dedup::owner::Owner;
 pub(crate) use self::dedup::request_id::RandomIds;
 pub use self::dedup::request_id::RequestId;
+#[cfg(feature = "wal")]
+pub(crate) use self::dedup::request_table::{Fingerprint, MAX_REPLY_LEN, fingerprint};
 pub(crate) use self::envelope::{RequestKey, SessionCall, header as envelope_header};
 pub use self::handle::RawHandle;
 #[cfg(feature = "sim")]

@@ -112,6 +112,12 @@ pub(super) const METRICS: &[Metric] = &[
     )
     .scope(Scope::Max),
     metric(
+        "database_problem",
+        "1 if the database has a problem that does not stop the node, such as a stale index",
+        Gauge(|node| flag(!node.report.database_problems.is_empty())),
+    )
+    .scope(Scope::Max),
+    metric(
         "lost_data",
         "1 if this node has lost data and is excluded from the quorum until a leader readmits it",
         Gauge(|node| flag(node.report.lost_data)),

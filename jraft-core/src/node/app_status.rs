@@ -1,6 +1,7 @@
 //! What a typed application adds to the report of its node.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use jraft_consensus::NodeReport;
@@ -33,6 +34,8 @@ pub(crate) struct AppStatus {
     active_version: AtomicU32,
     has_version_limit: AtomicBool,
     failures: Mutex<BTreeMap<AppPart, String>>,
+    database_engine: OnceLock<String>,
+    database_problems: Mutex<Vec<String>>,
     /// When this member last rejected a command because of an overload.
     overloaded_at: Mutex<Option<MonoTime>>,
 }
@@ -63,6 +66,20 @@ impl AppStatus {
         self.failures.lock().get(&part).cloned()
     }
 
+    #[cfg(feature = "wal")]
+    pub(crate) fn set_database_engine(&self, engine: String) {
+        self.database_engine.get_or_init(|| engine);
+    }
+
+    /// Replaces the problems of the database, and logs the new ones.
+    #[cfg(feature = "wal")]
+    pub(crate) fn set_database_problems(&self, problems: &[String], env: &Env) {
+        let previous = std::mem::replace(&mut *self.database_problems.lock(), problems.to_vec());
+        for problem in problems.iter().filter(|problem| !previous.contains(problem)) {
+            slog::warn!(env.log, "{problem}");
+        }
+    }
+
     /// Records that a command was rejected because of an overload. Logs the start of that overload.
     pub(crate) fn record_overload(&self, env: &Env) {
         let now = env.clock.now();
@@ -87,6 +104,8 @@ impl AppStatus {
         report.has_version_limit = self.has_version_limit.load(Ordering::Relaxed);
         report.is_migrating = matches!(running_call, Some((FsmMethod::Migrate, _)));
         report.app_failures.extend(self.failures.lock().values().cloned());
+        report.database_engine = self.database_engine.get().cloned();
+        report.database_problems.clone_from(&self.database_problems.lock());
         report.are_commands_blocked =
             report.active_app_version == 0 && self.failure(AppPart::Migration).is_some();
 

@@ -35,6 +35,8 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         is_migrating: false,
         are_commands_blocked: false,
         app_failures: Vec::new(),
+        database_engine: None,
+        database_problems: Vec::new(),
         wall_ms: 0,
         group_time_ms: None,
         leader_age_ms: 0,

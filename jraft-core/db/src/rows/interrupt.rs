@@ -7,6 +7,7 @@ use std::{fmt, io};
 use parking_lot::{Mutex, RwLock};
 
 use super::file::FileView;
+use crate::deadline::Deadline;
 
 /// The clock is read once per this many rows, so most commands never read it.
 const READS_PER_CLOCK_CHECK: u64 = 64;
@@ -18,7 +19,7 @@ const SPACE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 pub(super) enum Interruption {
     CallerLeft,
     TooMuchSpace,
-    Timeout(Duration),
+    Timeout(Deadline),
     /// The writes of the call exceed this many bytes.
     TooManyWrites(usize),
     /// A read of the file has failed with this message.
@@ -32,7 +33,8 @@ impl fmt::Display for Interruption {
             Self::TooMuchSpace => {
                 f.write_str("the read was interrupted, because it held too much disk space")
             }
-            Self::Timeout(timeout) => {
+            Self::Timeout(deadline) => {
+                let timeout = deadline.timeout();
                 write!(f, "it has run for more than {timeout:?} (`evaluation_timeout_ms`)")
             }
             Self::TooManyWrites(max_bytes) => write!(
@@ -62,16 +64,19 @@ struct State {
 struct Timer {
     timeout: Duration,
     reads: u64,
-    /// The time of the first check.
-    started_at: Option<Instant>,
+    /// Starts at the first check.
+    deadline: Option<Deadline>,
 }
 
 impl Timer {
-    /// Counts a read, and returns whether the timeout has passed.
-    fn count_read(&mut self) -> bool {
+    /// Counts a read, and returns the deadline if it has passed.
+    fn count_read(&mut self) -> Option<Deadline> {
         self.reads += 1;
-        self.reads.is_multiple_of(READS_PER_CLOCK_CHECK)
-            && self.started_at.get_or_insert_with(Instant::now).elapsed() >= self.timeout
+        if !self.reads.is_multiple_of(READS_PER_CLOCK_CHECK) {
+            return None;
+        }
+        let deadline = self.deadline.get_or_insert_with(|| Deadline::after(self.timeout));
+        deadline.is_past().then_some(*deadline)
     }
 }
 
@@ -84,10 +89,8 @@ impl ViewControl {
     pub(super) fn check(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         let State { interruption, timer } = &mut *state;
-        if let Some(timer) = timer
-            && timer.count_read()
-        {
-            interruption.get_or_insert(Interruption::Timeout(timer.timeout));
+        if let Some(deadline) = timer.as_mut().and_then(Timer::count_read) {
+            interruption.get_or_insert(Interruption::Timeout(deadline));
         }
         match interruption {
             Some(interruption) => Err(io::Error::other(interruption.to_string())),
@@ -119,7 +122,7 @@ impl ViewControl {
     /// Starts a call of the application in a transaction.
     pub(super) fn start_call(&self, timeout: Option<Duration>) {
         self.state.lock().timer =
-            timeout.map(|timeout| Timer { timeout, reads: 0, started_at: None });
+            timeout.map(|timeout| Timer { timeout, reads: 0, deadline: None });
     }
 
     /// Returns why the call was interrupted, and allows reads again.

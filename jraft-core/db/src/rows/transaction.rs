@@ -113,8 +113,8 @@ impl Transaction {
 
         let result = match self.view.control.end_call() {
             Some(Interruption::Fault(message)) => return Err(io::Error::other(message)),
-            Some(timeout @ Interruption::Timeout(_)) => {
-                return Ok(Recording::Aborted(ApplyError::new(timeout.to_string())));
+            Some(timeout @ Interruption::Timeout(deadline)) => {
+                return Ok(deadline.recording(ApplyError::new(timeout.to_string())));
             }
             Some(limit) => Err(ApplyError::new(limit.to_string())),
             None => result,

@@ -69,6 +69,9 @@ options! {
         /// Rejects admin requests, such as membership changes and leadership transfers (SOFAJRaft:
         /// false).
         disable_cli: bool = false, Any;
+        /// Rejects the queries and writes of `jraft-admin sql`, but no other admin request (not in
+        /// SOFAJRaft).
+        disable_sql: bool = false, Any;
         /// How backpressure works when the proposal queue is full: `non_blocking` rejects the task,
         /// and `blocking` waits for capacity. In a forwarding group, this applies to each member's
         /// pending commands, and `blocking` makes the future wait, not the thread (SOFAJRaft:

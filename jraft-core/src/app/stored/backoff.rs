@@ -1,7 +1,8 @@
-//! Keeps a broken `on_time` or `wake_at` from blocking the commands of its group.
+//! Decides whether a function of the application runs again after it has exceeded its time limit.
 
 use std::time::Duration;
 
+use crate::command::{Fingerprint, fingerprint};
 use crate::state_machine::GroupTime;
 
 /// How much longer the delay gets with each aborted call.
@@ -29,6 +30,34 @@ impl AbortBackoff {
         } else {
             *self = Self::default();
         }
+    }
+}
+
+/// How long no other command is run again, after one has exceeded its time limit twice.
+const PAUSE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Lets a command run once more if a [pause](super::Recording::Paused) has made it exceed its time
+/// limit. A command that itself sleeps looks the same, and doubles the delay of all others, so that
+/// may happen only rarely.
+#[derive(Debug, Default)]
+pub(super) struct PauseRetry {
+    /// The command that was last allowed to run again, and when, until it ends in time.
+    pending: Option<(Fingerprint, GroupTime)>,
+}
+
+impl PauseRetry {
+    /// Returns whether `command`, which has just met a pause, may run again.
+    pub(super) fn try_start(&mut self, command: &[u8], now: GroupTime) -> bool {
+        let is_allowed = self.pending.is_none_or(|(_, since)| now - since >= PAUSE_RETRY_INTERVAL);
+        if is_allowed {
+            self.pending = Some((fingerprint(command), now));
+        }
+        is_allowed
+    }
+
+    /// Records that `command` has ended without a pause.
+    pub(super) fn record_in_time(&mut self, command: &[u8]) {
+        self.pending.take_if(|(pending, _)| *pending == fingerprint(command));
     }
 }
 

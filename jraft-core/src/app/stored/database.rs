@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Buf;
 use jraft_spi::{RaftError, Status};
 
-use super::backoff::AbortBackoff;
+use super::backoff::{AbortBackoff, PauseRetry};
 use super::evaluation::{self, StoredRound};
 use super::space::{FullDiskRetry, UntilDiskFull};
 use super::{Store, StoredApp, TransactionOf, ViewOf};
@@ -64,6 +64,7 @@ pub(in crate::app) struct StoredDatabase<A: StoredApp> {
     wake_at: Option<GroupTime>,
     on_time_backoff: AbortBackoff,
     wake_at_backoff: AbortBackoff,
+    pause_retry: PauseRetry,
 }
 
 /// Why the writes of a transaction were not stored.
@@ -93,6 +94,7 @@ impl<A: StoredApp> StoredDatabase<A> {
             wake_at: None,
             on_time_backoff: AbortBackoff::default(),
             wake_at_backoff: AbortBackoff::default(),
+            pause_retry: PauseRetry::default(),
         }
     }
 
@@ -119,11 +121,25 @@ impl<A: StoredApp> StoredDatabase<A> {
     pub(super) fn maintenance(&self) -> impl Fn() -> io::Result<()> + use<A> {
         let store = Arc::clone(&self.weak_store);
         let fault = Arc::clone(&self.fault);
+        let report_problems = self.problem_reporter();
         move || {
+            report_problems();
             if let Some(message) = fault.get() {
                 return Err(io::Error::other(message.clone()));
             }
             store.get().and_then(Weak::upgrade).map_or(Ok(()), |store| store.maintain())
+        }
+    }
+
+    /// Returns a function that copies the problems of the store into the status.
+    fn problem_reporter(&self) -> impl Fn() + use<A> {
+        let store = Arc::clone(&self.weak_store);
+        let node = Arc::clone(&self.node);
+        let status = Arc::clone(&self.status);
+        move || {
+            if let Some((store, node)) = store.get().and_then(Weak::upgrade).zip(node.get()) {
+                status.set_database_problems(&store.problems(), &node.inner().env);
+            }
         }
     }
 
@@ -265,6 +281,7 @@ fn check_consumed(input: &mut dyn BufRead) -> io::Result<()> {
 fn export<S: Store>(view: &S::View, writer: &mut SnapshotWriter<'_>) -> io::Result<()> {
     if writer.is_hash_check() {
         S::verify(view)?;
+        return S::export_for_hash(view, &mut writer.create(DATABASE_FILE)?);
     }
     S::export(view, &mut writer.create(DATABASE_FILE)?)
 }
@@ -302,6 +319,9 @@ impl<A: StoredApp> Database for StoredDatabase<A> {
         let store =
             (self.open)(&self.app, &self.location).map_err(|error| format!("{name}: {error}"))?;
         self.weak_store.get_or_init(|| Arc::downgrade(&store));
+        if let Some(engine) = store.engine() {
+            self.status.set_database_engine(engine);
+        }
         self.store = Some(store);
         let header = self.read_header().map_err(|error| format!("{name}: {error}"))?;
         if let Some((version, position)) = header {
@@ -316,7 +336,8 @@ impl<A: StoredApp> Database for StoredDatabase<A> {
     fn begin_round(&mut self) -> io::Result<Box<dyn RoundEvaluator + '_>> {
         self.clear_if_needed()?;
         let store = self.store.as_deref().expect(OPENED_FIRST);
-        let round = StoredRound::begin(&*self.app, store, &self.status, &mut self.on_time_backoff)?;
+        let Self { app, status, on_time_backoff, pause_retry, .. } = self;
+        let round = StoredRound::begin(&**app, store, status, on_time_backoff, pause_retry)?;
         Ok(Box::new(round))
     }
 
@@ -350,8 +371,11 @@ impl<A: StoredApp> Database for StoredDatabase<A> {
     fn export(&mut self) -> SaveSnapshot {
         let view = self.clear_if_needed().and_then(|()| self.store().view());
         let fault = Arc::clone(&self.fault);
+        let report_problems = self.problem_reporter();
         SaveSnapshot::new(move |writer| {
             let result = view.and_then(|view| export::<A::Store>(&view, writer));
+            // An operator may ask for the status as soon as a hash check has ended.
+            report_problems();
             if let Err(error) = &result
                 && error.kind() == io::ErrorKind::InvalidData
             {

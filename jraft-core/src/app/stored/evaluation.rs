@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::backoff::AbortBackoff;
+use super::backoff::{AbortBackoff, PauseRetry};
 use super::database::{DynStore, replay_entry};
+use super::sql::SqlCommand;
 use super::{Call, CallKind, Recording, StoredApp, TransactionOf};
 use crate::app::codec::{decode_committed, encode_failure, encode_reply};
 use crate::command::wire::put_bytes;
@@ -33,6 +34,7 @@ pub(super) struct StoredRound<'a, A: StoredApp> {
     transaction: TransactionOf<A>,
     status: &'a AppStatus,
     on_time_backoff: &'a mut AbortBackoff,
+    pause_retry: &'a mut PauseRetry,
     reply_buffer: BytesMut,
 }
 
@@ -41,9 +43,15 @@ struct Failure {
     message: String,
     /// Whether the transaction can only be dropped.
     is_aborted: bool,
+    /// See [`Recording::Paused`].
+    is_paused: bool,
 }
 
 impl Failure {
+    fn new(message: impl ToString, is_aborted: bool) -> Self {
+        Self { message: message.to_string(), is_aborted, is_paused: false }
+    }
+
     /// Names the function that has failed, for a message that is not about the command itself.
     fn of(self, function: &str) -> Self {
         Self { message: format!("`{function}` failed: {}", self.message), ..self }
@@ -56,9 +64,11 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         store: &'a DynStore<A>,
         status: &'a AppStatus,
         on_time_backoff: &'a mut AbortBackoff,
+        pause_retry: &'a mut PauseRetry,
     ) -> io::Result<Self> {
         let transaction = store.begin()?;
-        Ok(Self { app, store, transaction, status, on_time_backoff, reply_buffer: BytesMut::new() })
+        let reply_buffer = BytesMut::new();
+        Ok(Self { app, store, transaction, status, on_time_backoff, pause_retry, reply_buffer })
     }
 
     /// Runs `on_time` and, unless that aborts the transaction, `apply`.
@@ -68,6 +78,14 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         command: &[u8],
         writes: &mut Vec<u8>,
     ) -> io::Result<Result<Bytes, Failure>> {
+        // An operator must be able to repair the rows on which `on_time` exceeds its time limit.
+        if let Some(sql) = SqlCommand::decode(command) {
+            let call = Call { timeout: Some(sql.time_limit), ..command_call(context, writes) };
+            return self.record_reply(&call, writes, |_, transaction, buffer| {
+                Ok(encode_reply(buffer, &sql.run::<A::Store>(transaction)?))
+            });
+        }
+
         match self.on_time(context, writes)? {
             Err(failure) if failure.is_aborted => Ok(Err(failure)),
             // Only a command can repair the rows on which `on_time` fails.
@@ -110,13 +128,25 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         command: &[u8],
         writes: &mut Vec<u8>,
     ) -> io::Result<Result<Bytes, Failure>> {
+        let call = command_call(context, writes);
+        self.record_reply(&call, writes, |app, transaction, buffer| {
+            let reply = app.apply(transaction, &context.entry, decode_committed(command)?)?;
+            Ok(encode_reply(buffer, &reply))
+        })
+    }
+
+    /// Records `run`, which encodes a reply in the buffer that it gets. Adds its writes to
+    /// `writes`.
+    fn record_reply(
+        &mut self,
+        call: &Call,
+        writes: &mut Vec<u8>,
+        run: impl Fn(&A, &TransactionOf<A>, &mut BytesMut) -> Result<Bytes, ApplyError>,
+    ) -> io::Result<Result<Bytes, Failure>> {
         // A panic during the encoding of the previous reply may have left a part of it.
         self.reply_buffer.clear();
-        let call = command_call(context, writes);
-        let result = record::<A, _>(self.store, &self.transaction, &call, "apply", || {
-            let reply =
-                self.app.apply(&self.transaction, &context.entry, decode_committed(command)?)?;
-            Ok(encode_reply(&mut self.reply_buffer, &reply))
+        let result = record::<A, _>(self.store, &self.transaction, call, "apply", || {
+            run(self.app, &self.transaction, &mut self.reply_buffer)
         })?;
         let (reply, recording) = match result {
             Ok(success) => success,
@@ -131,7 +161,7 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
                 call.max_bytes
             );
             // The transaction has these writes, but the log will not.
-            return Ok(Err(Failure { message, is_aborted: true }));
+            return Ok(Err(Failure::new(message, /* is_aborted */ true)));
         }
         add_recording(writes, &recording);
         Ok(Ok(reply))
@@ -145,9 +175,17 @@ impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
 
     fn command(&mut self, context: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation> {
         let mut writes = Vec::new();
-        Ok(match self.run_command(context, command, &mut writes)? {
+        let result = self.run_command(context, command, &mut writes)?;
+        if !is_paused(&result) {
+            self.pause_retry.record_in_time(command);
+        } else if self.pause_retry.try_start(command, context.entry.time) {
+            // This discards the round, and the members send its commands again.
+            let message = "the leader or its disk has paused during a command";
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
+        }
+        Ok(match result {
             Ok(reply) => Evaluation { writes, reply, ends_round: false },
-            Err(Failure { message, is_aborted }) => {
+            Err(Failure { message, is_aborted, .. }) => {
                 let reply = encode_failure(truncated(&message));
                 Evaluation { writes, reply, ends_round: is_aborted }
             }
@@ -255,10 +293,17 @@ pub(super) fn wake_at<A: StoredApp>(
     timeout: Option<Duration>,
     backoff: &mut AbortBackoff,
 ) -> io::Result<Result<Option<GroupTime>, String>> {
-    let transaction = store.begin()?;
     let call = Call { time, timeout, ..Call::new(CallKind::Command) };
-    let run = || app.wake_at(&transaction, version);
-    let result = record::<A, _>(store, &transaction, &call, "wake_at", run)?;
+    let attempt = || {
+        let transaction = store.begin()?;
+        let run = || app.wake_at(&transaction, version);
+        record::<A, _>(store, &transaction, &call, "wake_at", run)
+    };
+    let mut result = attempt()?;
+    // In an idle group, no later entry would cause another call.
+    if is_paused(&result) {
+        result = attempt()?;
+    }
     backoff.record_call(time, is_aborted(&result));
     Ok(match result {
         Ok((wake_at, _)) => Ok(wake_at),
@@ -294,13 +339,16 @@ fn record<A: StoredApp, T>(
         (Recording::Writes(_), None) => {
             Err(io::Error::other("the store has returned the writes of a call that failed"))
         }
-        (Recording::Failed(error), _) => {
-            Ok(Err(Failure { message: error.to_string(), is_aborted: false }))
-        }
-        (Recording::Aborted(error), _) => {
-            Ok(Err(Failure { message: error.to_string(), is_aborted: true }))
+        (Recording::Failed(error), _) => Ok(Err(Failure::new(error, /* is_aborted */ false))),
+        (Recording::Aborted(error), _) => Ok(Err(Failure::new(error, /* is_aborted */ true))),
+        (Recording::Paused(error), _) => {
+            Ok(Err(Failure { is_paused: true, ..Failure::new(error, /* is_aborted */ true) }))
         }
     }
+}
+
+fn is_paused<T>(result: &Result<T, Failure>) -> bool {
+    result.as_ref().is_err_and(|failure| failure.is_paused)
 }
 
 fn is_aborted<T>(result: &Result<T, Failure>) -> bool {

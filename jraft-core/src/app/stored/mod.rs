@@ -5,6 +5,7 @@ pub(super) mod backup;
 pub(super) mod database;
 mod evaluation;
 mod space;
+mod sql;
 mod start;
 mod store;
 mod test_app;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::database::StoredDatabase;
-use super::{Store, Stored, StoredApp, StoredHandle};
+use super::{Store, Stored, StoredApp, StoredHandle, sql};
 use crate::app::AppHandle;
 use crate::app::start::app_info;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
@@ -40,8 +40,11 @@ impl RaftGroupBuilder {
         });
 
         let mut app_info = app_info::<Stored<A>>();
+        app_info.requirements = Box::new(sql::requirements::<A>);
         app_info.status = Arc::clone(&database.status);
         let service = builder.start_stored_host(Box::new(database), app_info).await?;
-        Ok(service.map(|raw| AppHandle::new(raw, reader)))
+        let service = service.map(|raw| AppHandle::new(raw, reader));
+        sql::serve(&service)?;
+        Ok(service)
     }
 }

@@ -4,8 +4,11 @@ use std::io::{self, BufRead, Write};
 use std::time::Duration;
 
 use crate::app::read::Interrupt;
+use crate::command::sql::SqlResult;
 use crate::service::Location;
 use crate::state_machine::{ApplyError, GroupTime};
+
+const NO_SQL: &str = "the store of this group does not support SQL";
 
 /// The database of one group, in which a [`StoredApp`](crate::StoredApp) keeps its state.
 ///
@@ -30,9 +33,9 @@ use crate::state_machine::{ApplyError, GroupTime};
 /// # Concurrency
 /// All methods may block. The library calls them one at a time, though from varying threads, and
 /// while a transaction is open, calls only those that take it. There are two exceptions:
-/// [`sync`](Self::sync) runs concurrently with the others, and views are read, exported and dropped
-/// at any time. A view may outlive its store. Its reads may then fail, but it must not keep the
-/// store from being reopened.
+/// [`sync`](Self::sync) and [`problems`](Self::problems) run concurrently with the others, and
+/// views are read, exported and dropped at any time. A view may outlive its store. Its reads may
+/// then fail, but it must not keep the store from being reopened.
 ///
 /// # Full disks and passing errors
 /// If a call has had no effect and can be repeated, return [`io::ErrorKind::StorageFull`] for a
@@ -118,7 +121,7 @@ pub trait Store: Send + Sync + 'static {
     /// succeed although data was lost.
     fn sync(&self) -> io::Result<()>;
 
-    /// Writes all data of `view`, without the header, for a snapshot or a hash check.
+    /// Writes all data of `view`, without the header, for a snapshot.
     ///
     /// The same writes must give the same bytes, however they were divided into transactions, and
     /// also after an import. Write the rows in key order, not a copy of a file. Start with the name
@@ -130,6 +133,19 @@ pub trait Store: Send + Sync + 'static {
     fn export(view: &Self::View, output: &mut dyn Write) -> io::Result<()>
     where
         Self: Sized;
+
+    /// Writes what a hash check compares between the members. The default is the
+    /// [`export`](Self::export). Override it if that has parts whose bytes differ between versions
+    /// of the database, although their meaning is the same.
+    ///
+    /// # Errors
+    /// Fails like `export`.
+    fn export_for_hash(view: &Self::View, output: &mut dyn Write) -> io::Result<()>
+    where
+        Self: Sized,
+    {
+        Self::export(view, output)
+    }
 
     /// Stores the result of an [`export`](Self::export), which may be larger than memory.
     ///
@@ -174,6 +190,9 @@ pub trait Store: Send + Sync + 'static {
     /// Checks what an [`export`](Self::export) does not read, such as indexes. Called in the
     /// background for each hash check. The default checks nothing.
     ///
+    /// All members run this at the same entry. If they could all find the same thing, report it in
+    /// [`problems`](Self::problems), because an error would stop the whole group.
+    ///
     /// # Errors
     /// Fails like `export`.
     fn verify(_view: &Self::View) -> io::Result<()>
@@ -181,6 +200,44 @@ pub trait Store: Send + Sync + 'static {
         Self: Sized,
     {
         Ok(())
+    }
+
+    /// Returns the name and version of the database library, for the status. Default: `None`.
+    fn engine(&self) -> Option<String> {
+        None
+    }
+
+    /// Describes the current problems that do not stop the member, each with its remedy. The status
+    /// shows them, and each new text is logged. This must not block. By default there are none.
+    fn problems(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Runs an operator's queries, for `jraft-admin sql`.
+    ///
+    /// # Errors
+    /// Fails if a statement fails or would write, or as soon as the [size](SqlResult::add_row) of
+    /// the result exceeds its limit. The default always fails.
+    fn query_sql(_view: &Self::View, _script: &str, _: &mut SqlResult) -> Result<(), ApplyError>
+    where
+        Self: Sized,
+    {
+        Err(NO_SQL.into())
+    }
+
+    /// Runs an operator's statements as one command, within [`record`](Self::record).
+    ///
+    /// # Errors
+    /// Fails like [`query_sql`](Self::query_sql), except that the statements may write.
+    fn write_sql(
+        _transaction: &Self::Transaction,
+        _script: &str,
+        _: &mut SqlResult,
+    ) -> Result<(), ApplyError>
+    where
+        Self: Sized,
+    {
+        Err(NO_SQL.into())
     }
 
     /// Called after a running group was destroyed, and its store dropped. Only a store with a
@@ -243,4 +300,7 @@ pub enum Recording {
     /// The call has failed, and the transaction can only be dropped. The writes that were recorded
     /// before this call remain valid.
     Aborted(ApplyError),
+    /// Like `Aborted`, for a call that has exceeded its time limit, but made no progress for a long
+    /// part of it. The process or the disk may have been frozen, so the library runs it once more.
+    Paused(ApplyError),
 }

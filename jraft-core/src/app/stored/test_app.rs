@@ -16,6 +16,7 @@ use crate::node::AppPart;
 use crate::service::Location;
 use crate::state_machine::{
     ApplyContext, ApplyError, Database, EntryWrites, EvaluationContext, GroupTime, Position,
+    can_retry,
 };
 
 /// The group time at which a test starts: 2030-01-01 00:00:00 UTC.
@@ -94,9 +95,13 @@ impl<A: StoredApp> TestApp<A> {
         encode_command_into(&mut encoded, &command).map_err(|error| invalid(error.to_string()))?;
 
         let context = self.next_context();
-        let mut round = self.database.begin_round().expect(DATABASE_FAILED);
-        let evaluation = round.command(&context, &encoded).expect(DATABASE_FAILED);
-        drop(round);
+        let mut evaluate = || self.database.begin_round()?.command(&context, &encoded);
+        // As in a group, a command that has met a pause runs once more.
+        let evaluation = match evaluate() {
+            Err(error) if can_retry(&error) => evaluate(),
+            result => result,
+        };
+        let evaluation = evaluation.expect(DATABASE_FAILED);
         self.replay(context.entry, evaluation.writes);
         if let Err(error) = self.check_timers() {
             panic!("{error}");

@@ -261,12 +261,17 @@ impl fmt::Display for HashCheck {
             }
             [largest, others @ ..] => {
                 for other in others {
+                    // Only a larger set of members shows that the others are the odd ones out.
+                    let verb = if other.len() < largest.len() { "diverged" } else { "differed" };
+                    let subject = format_peers(other);
                     write!(
                         f,
-                        "{} diverged from {} at index {index}; ",
-                        format_peers(other),
+                        "{subject} {verb} from {} at index {index}; ",
                         format_peers(largest)
                     )?;
+                }
+                if others.iter().any(|other| other.len() == largest.len()) {
+                    f.write_str("no state has more members than another; ")?;
                 }
                 match self.last_match {
                     Some(index) => write!(f, "all states matched at index {index}")?,
@@ -322,6 +327,13 @@ mod tests {
         let expected = "c:1 diverged from a:1 and b:1 at index 3; all states matched at index 1";
         assert_eq!(check.to_string(), format!("{expected}{DIVERGENCE_HINT}"));
         assert!(check.has_diverged() && !check.is_consistent());
+    }
+
+    #[test]
+    fn message_blames_no_member_of_a_tie() {
+        let message = check(1, [hashes(1, &["x"]), hashes(1, &["y"])]).to_string();
+        let expected = "b:1 differed from a:1 at index 1; no state has more members than another";
+        assert!(message.starts_with(expected), "{message}");
     }
 
     #[test]

@@ -35,6 +35,7 @@ impl Node {
             app_status.add_to_report(&mut report, node.current_fsm_call(), now);
         }
         report.warnings.extend_from_slice(&report.app_failures);
+        report.warnings.extend_from_slice(&report.database_problems);
         report
     }
 

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The maximum size of a request or response body.
-pub(super) const MAX_BODY_BYTES: usize = 1 << 20;
+pub(crate) const MAX_BODY_BYTES: usize = 1 << 20;
 /// The maximum size of a request that the transport reads. A request names at most one node.
 pub(super) const MAX_REQUEST_BYTES: usize = 4 << 10;
 

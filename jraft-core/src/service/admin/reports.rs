@@ -130,7 +130,8 @@ impl PortNodes {
 /// Truncates the texts that can quote input, so that one report cannot exceed a page.
 fn shorten(mut report: NodeReport) -> NodeReport {
     let texts = report.warnings.iter_mut().chain(report.failed_checks.values_mut());
-    for text in texts.chain(&mut report.app_failures).chain(&mut report.state_divergence) {
+    let texts = texts.chain(&mut report.app_failures).chain(&mut report.database_problems);
+    for text in texts.chain(&mut report.state_divergence) {
         if text.len() > MAX_TEXT_BYTES {
             *text = truncated(text);
         }

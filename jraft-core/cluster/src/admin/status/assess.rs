@@ -113,6 +113,10 @@ impl ClusterStatus {
             }
             for machine in &mut status.machines {
                 machine.add_group(&group, needed.contains(&machine.address));
+                if machine.database_engine.is_none() {
+                    let replica = survey.replica(group.group, &machine.address);
+                    machine.database_engine = replica.and_then(|node| node.database_engine.clone());
+                }
             }
             status.groups.push(group);
             of_groups.extend(found);
@@ -289,6 +293,7 @@ impl MachineStatus {
             shards: 0,
             leaders: 0,
             version: report.map(|report| report.library_version.clone()),
+            database_engine: None,
             uptime: report.map(|report| report.health.uptime),
             disk: report.and_then(|report| report.health.disk_usage),
             problem: None,

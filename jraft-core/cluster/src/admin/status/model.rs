@@ -68,6 +68,8 @@ pub struct MachineStatus {
     pub leaders: usize,
     /// The version of this library in its binary, if it has responded.
     pub version: Option<String>,
+    /// The database library of its shards, such as `SQLite 3.51.1`, if their store reports one.
+    pub database_engine: Option<String>,
     /// The time since its start, if it has responded.
     pub uptime: Option<Duration>,
     /// The size of its data and of its disk, once it has measured them.

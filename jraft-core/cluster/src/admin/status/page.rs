@@ -131,6 +131,7 @@ fn machine(machine: &MachineStatus) -> Markup {
             td.wide {
                 @if let Some(version) = machine.app_version { "app " (version) " " }
                 @if let Some(version) = &machine.version { small { "jraft " (version) } }
+                @if let Some(engine) = &machine.database_engine { " " small { (engine) } }
             }
             td.number.wide { (uptime.unwrap_or_default()) }
             td.number { (machine.shards) }

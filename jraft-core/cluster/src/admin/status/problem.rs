@@ -133,6 +133,7 @@ fn summarize(kind: ProblemKind, machines: &[Endpoint], groups: &[Group]) -> Stri
         }
         ProblemKind::Halted => format!("{machines} {has} halted in {groups}"),
         ProblemKind::AppFailure => format!("the application has failed or is too slow in {groups}"),
+        ProblemKind::Database => format!("a database needs attention in {groups}"),
         ProblemKind::Down => format!("{machines} {is} down"),
         ProblemKind::BrokenLink => format!("{machines} {has} a broken network link"),
         ProblemKind::Slow => format!("{machines} {is} slow"),
@@ -179,6 +180,7 @@ const fn advice(kind: ProblemKind, is_quorum_lost: bool) -> &'static str {
              docs/tasks/halted-state-machines.md."
         }
         ProblemKind::AppFailure => "Fix the application. `can-restart` paces the rollout.",
+        ProblemKind::Database => "See docs/tasks/sql.md.",
         ProblemKind::Down => {
             "Start it, or check its network. If it will not return, remove it with `cluster drain`."
         }

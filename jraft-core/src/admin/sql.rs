@@ -1,0 +1,153 @@
+//! Runs an operator's SQL against a group whose state is in a database.
+
+use std::time::Duration;
+
+use jraft_consensus::Rejection;
+use jraft_spi::rpc::RpcError;
+use jraft_spi::{Configuration, GroupId, RaftError, Status};
+use serde::de::DeserializeOwned;
+
+use super::cli_service::CliService;
+use crate::command::sql::{
+    MAX_SCRIPT_BYTES, MAX_TIME_LIMIT, Script, SqlRequest, SqlResponse, SqlResult, sql_rpc_name,
+};
+use crate::error::Error;
+use crate::rejection;
+use crate::service::admin::codec::{decode, encode};
+use crate::service::admin::{REQUEST_TIMEOUT, rpc_status};
+
+/// How long a request is retried beyond the time that its script may take. It covers an election.
+const RETRY_TIME: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// A write can run this often before its outcome is known: the leader evaluates it, again after a
+/// pause or an election, and then replays it.
+const MAX_RUNS: u32 = 3;
+
+impl CliService {
+    /// Runs the queries in `script` on the database of a `StoredApp`, as one linearizable read.
+    ///
+    /// # Errors
+    /// - [`Rejection::Query`]: a statement has failed or would write, the script has run for longer
+    ///   than `time_limit`, its result exceeds about 1 MiB, or the store does not support SQL.
+    /// - `EINVAL`: the script exceeds 1,000,000 bytes, or `time_limit` is zero or above an hour.
+    /// - `EACCES`: the caller has no admin certificate, or the leader has the option `disable_sql`.
+    /// - `ENOENT`: the state of the group is not in a database.
+    /// - Any other: no leader has responded for 15 s.
+    pub async fn query_sql(
+        &self,
+        group: &GroupId,
+        conf: &Configuration,
+        script: &str,
+        time_limit: Duration,
+    ) -> Result<SqlResult, Rejection> {
+        let request = SqlRequest::Query(checked_script(script, time_limit)?);
+        let result = self.run_script(group, conf, &request, time_limit).await;
+        result.map_err(without_effect)
+    }
+
+    /// Runs the statements in `script` as one command, which takes effect at most once.
+    ///
+    /// The same rules apply as to the SQL of the application. No other command runs meanwhile.
+    ///
+    /// # Errors
+    /// Fails like [`query_sql`](Self::query_sql), and has then changed nothing. The limit of the
+    /// result is 63 KiB. Returns [`Error::Unknown`] if the script may have taken effect.
+    ///
+    /// # Cancel safety
+    /// The script may take effect even if the future is dropped.
+    pub async fn write_sql(
+        &self,
+        group: &GroupId,
+        conf: &Configuration,
+        script: &str,
+        time_limit: Duration,
+    ) -> Result<SqlResult, Error> {
+        let script = checked_script(script, time_limit)?;
+        let new_id = || self.call_leader(group, conf, &SqlRequest::NewRequestId, REQUEST_TIMEOUT);
+        let id = self.retry_sql(Duration::ZERO, new_id).await.map_err(without_effect)?;
+        self.run_script(group, conf, &SqlRequest::Write(id, script), time_limit).await
+    }
+
+    async fn run_script(
+        &self,
+        group: &GroupId,
+        conf: &Configuration,
+        request: &SqlRequest,
+        time_limit: Duration,
+    ) -> Result<SqlResult, Error> {
+        let attempt = || async {
+            match self.call_leader(group, conf, request, time_limit + REQUEST_TIMEOUT).await? {
+                SqlResponse::Succeeded(result) => Ok(Ok(result)),
+                SqlResponse::Failed(message) => Ok(Err(message)),
+                SqlResponse::Unknown(status) => Err(Error::Unknown(status)),
+            }
+        };
+        let outcome = self.retry_sql(time_limit * MAX_RUNS, attempt).await?;
+        outcome.map_err(|message| Rejection::Query(Status::new(RaftError::EINVAL, message)).into())
+    }
+
+    /// Repeats `attempt` until it succeeds or cannot. An attempt whose outcome is unknown extends
+    /// the retries by `run_time`, and makes the outcome of a later failure unknown too.
+    async fn retry_sql<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        run_time: Duration,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let started_at = self.env.clock.now();
+        let mut unknown = None;
+        loop {
+            let error = match attempt().await {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+            let final_errors = [RaftError::EINVAL, RaftError::EACCES, RaftError::ENOENT];
+            let is_final = final_errors.contains(&error.status().error());
+            if !error.is_rejected() {
+                unknown = Some(error.clone());
+            }
+            let max_time = if unknown.is_some() { RETRY_TIME + run_time } else { RETRY_TIME };
+            if is_final || self.env.clock.now().since(started_at) >= max_time {
+                return Err(unknown.unwrap_or(error));
+            }
+            self.env.sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn call_leader<T: DeserializeOwned>(
+        &self,
+        group: &GroupId,
+        conf: &Configuration,
+        request: &SqlRequest,
+        timeout: Duration,
+    ) -> Result<T, Error> {
+        let leader = self.get_leader(group, conf).await?;
+        let request = encode(&sql_rpc_name(group, &leader), request).map_err(Rejection::Invalid)?;
+        match self.transport().invoke(leader.endpoint(), request, timeout).await {
+            Ok(response) => decode(&response.body).map_err(Error::Unknown),
+            Err(RpcError::Remote(status)) if status.is(RaftError::ENOENT) => {
+                let message = format!("{leader} does not keep the state of {group} in a database");
+                Err(Rejection::Failed(Status::new(RaftError::ENOENT, message)).into())
+            }
+            Err(error) => Err(Error::from_response(rpc_status(error))),
+        }
+    }
+}
+
+fn checked_script(text: &str, time_limit: Duration) -> Result<Script, Rejection> {
+    let message = if text.len() > MAX_SCRIPT_BYTES {
+        format!("the script has {} bytes, but the limit is {MAX_SCRIPT_BYTES}", text.len())
+    } else if !(Duration::from_millis(1)..=MAX_TIME_LIMIT).contains(&time_limit) {
+        format!("the time limit must be between 1ms and {MAX_TIME_LIMIT:?}")
+    } else {
+        return Ok(Script { text: text.to_owned(), time_limit });
+    };
+    Err(Rejection::Invalid(Status::new(RaftError::EINVAL, message)))
+}
+
+/// Converts the error of a request that cannot change anything.
+fn without_effect(error: Error) -> Rejection {
+    match error {
+        Error::Rejected(rejection) => rejection,
+        error => rejection::from_remote_status(error.into()),
+    }
+}
