@@ -7,6 +7,7 @@ mod descriptors;
 mod failures;
 mod groups;
 mod notes;
+mod operator;
 mod processes;
 mod rows;
 mod simulation;

@@ -290,7 +290,7 @@ fn rejects_file_that_cannot_be_replicated() {
              CREATE TABLE c(p REFERENCES p); INSERT INTO c VALUES(1)",
             "a row of table c violates its foreign key to table p",
         ),
-        ("CREATE VIRTUAL TABLE search USING fts5(text)", "search is a virtual table"),
+        ("CREATE VIRTUAL TABLE search USING fts4(text)", "search is a virtual table"),
         (
             "CREATE TABLE t(_rowid_); INSERT INTO t(rowid) VALUES(9223372036854775807)",
             "table t uses the row ID 9223372036854775807",
@@ -301,7 +301,8 @@ fn rejects_file_that_cannot_be_replicated() {
             "table t uses the row ID 9223372036854775807",
         ),
         ("CREATE TABLE JRAFT_metadata(a)", "the name JRAFT_metadata is reserved"),
-        (NOTES, "fold(); the application must add it"),
+        (NOTES, "fold()"),
+        (NOTES, "; the application must add it"),
     ] {
         assert_contains(Paths::with_source(sql).backup_error(1), expected);
     }
@@ -329,6 +330,23 @@ fn rejects_file_with_corrupt_index_or_page() {
         file.write_all_at(b"x", offset).unwrap();
         assert_contains(paths.backup_error(1), "it is corrupt");
     }
+}
+
+#[test]
+fn virtual_tables_and_statistics_survive_both_conversions() {
+    let paths = Paths::with_source(
+        "CREATE VIRTUAL TABLE search USING fts5(text); INSERT INTO search VALUES('a b'), ('b c');
+         CREATE VIRTUAL TABLE boxes USING rtree(id, x0, x1); INSERT INTO boxes VALUES(7, 1, 2);
+         CREATE TABLE t(a UNIQUE); INSERT INTO t VALUES(1), (2); ANALYZE t",
+    );
+    file_to_backup(&paths.source, &paths.backup, 1, &options()).unwrap();
+    let file = paths.dir.path().join("copy");
+    backup_to_file(&paths.backup, &file, &options()).unwrap();
+
+    let copy = Connection::open(file).unwrap();
+    let sql = "SELECT (SELECT rowid FROM search('c')), (SELECT id FROM boxes WHERE x1 > 1),
+                      (SELECT stat FROM sqlite_stat1 WHERE tbl = 't'), * FROM pragma_integrity_check";
+    assert_eq!(query(&copy, sql), query(&copy, "VALUES(2, 7, '2 1', 'ok')"));
 }
 
 #[test]

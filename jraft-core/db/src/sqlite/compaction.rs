@@ -35,6 +35,11 @@ impl Compaction {
         self.tables.is_empty()
     }
 
+    pub(super) fn skip_table(&mut self) {
+        self.tables.pop();
+        self.last_key.clear();
+    }
+
     /// Rewrites the next rows, and commits only if that frees a page.
     pub(super) fn step(&mut self, db: &Connection) -> io::Result<()> {
         let Some(table) = self.tables.last() else { return Ok(()) };
@@ -48,8 +53,7 @@ impl Compaction {
             result => result.unwrap_or_default(),
         };
         let Some(last_key) = last_key else {
-            self.tables.pop();
-            self.last_key.clear();
+            self.skip_table();
             return Ok(());
         };
 

@@ -7,6 +7,8 @@ use std::{fmt, io};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, Error, ErrorCode, OpenFlags, Result, ffi};
 
+use super::rules;
+
 const CACHED_STATEMENTS: usize = 128;
 /// The error numbers `ENFILE` and `EMFILE`.
 const TOO_MANY_OPEN_FILES: [i32; 2] = [23, 24];
@@ -37,8 +39,7 @@ impl Connector {
 
     pub(super) fn read_only(&self) -> Result<Connection> {
         let db = self.open(OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-        (self.prepare)(&db)?;
-        Ok(db)
+        rules::prepare_without_writes(db, &*self.prepare)
     }
 
     /// Creates the file if it is missing. Does not change an existing one.
@@ -48,8 +49,7 @@ impl Connector {
         if self.path.metadata().is_ok_and(|file| file.len() == 0) {
             db.execute_batch("PRAGMA auto_vacuum = INCREMENTAL")?;
         }
-        (self.prepare)(&db)?;
-        Ok(db)
+        rules::prepare_without_writes(db, &*self.prepare)
     }
 
     fn open(&self, access: OpenFlags) -> Result<Connection> {
@@ -79,6 +79,9 @@ pub(super) fn sql_error(message: impl Into<String>) -> Error {
 
 /// Returns whether this member's database has failed, as opposed to the application's SQL.
 pub(super) fn is_fault(error: &Error) -> bool {
+    if is_stale_virtual_table(error) {
+        return false;
+    }
     matches!(
         error.sqlite_error_code(),
         Some(
@@ -98,8 +101,35 @@ pub(super) fn is_fault(error: &Error) -> bool {
     )
 }
 
+/// Returns whether a full-text or R*Tree index has found itself inconsistent. Its data consists of
+/// replicated rows, so all members would find the same.
+pub(super) fn is_stale_virtual_table(error: &Error) -> bool {
+    extended_code(error) == Some(ffi::SQLITE_CORRUPT_VTAB)
+}
+
+/// The error of a statement that has not found the entry of a row in an index.
+#[derive(Debug)]
+pub(super) struct MissingIndexEntry;
+
+impl fmt::Display for MissingIndexEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an index lacks the entry of a row; do its functions always return the same?")
+    }
+}
+
+impl std::error::Error for MissingIndexEntry {}
+
+/// Returns whether `error` wraps an error of type `E`.
+pub(super) fn is_caused_by<E: std::error::Error + 'static>(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.is::<E>())
+}
+
 pub(super) fn io_error(error: Error) -> io::Error {
-    match error.sqlite_extended_error_code() {
+    match extended_code(&error) {
+        Some(ffi::SQLITE_CORRUPT_VTAB) => io::Error::other(error),
+        Some(ffi::SQLITE_CORRUPT_INDEX) => {
+            io::Error::new(io::ErrorKind::InvalidData, MissingIndexEntry)
+        }
         Some(ffi::SQLITE_FULL | ffi::SQLITE_IOERR_SHMSIZE) => io::ErrorKind::StorageFull.into(),
         Some(code) if matches!(code & 0xff, ffi::SQLITE_CORRUPT | ffi::SQLITE_NOTADB) => {
             corruption(&error.to_string())
@@ -107,6 +137,10 @@ pub(super) fn io_error(error: Error) -> io::Error {
         Some(ffi::SQLITE_IOERR_CORRUPTFS) => corruption(&error.to_string()),
         _ => io::Error::other(error),
     }
+}
+
+fn extended_code(error: &Error) -> Option<i32> {
+    error.sqlite_error().map(|error| error.extended_code.into())
 }
 
 pub(super) fn corruption(symptom: &str) -> io::Error {
@@ -120,7 +154,7 @@ pub(super) fn corruption(symptom: &str) -> io::Error {
 /// of a directory for temporary files, and a lock that another process holds.
 pub(super) fn retry_if_transient(error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>());
-    let is_transient = match cause.and_then(Error::sqlite_extended_error_code) {
+    let is_transient = match cause.and_then(extended_code) {
         Some(ffi::SQLITE_IOERR_GETTEMPPATH) => true,
         Some(code) => {
             matches!(code & 0xff, ffi::SQLITE_CANTOPEN | ffi::SQLITE_BUSY | ffi::SQLITE_PROTOCOL)

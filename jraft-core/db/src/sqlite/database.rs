@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension};
 
 use super::compaction::{self, Compaction};
-use super::connection::{Connector, io_error, pragma};
+use super::connection::{Connector, io_error, is_caused_by, pragma};
+use super::recording::Divergence;
 use super::rules::refused;
 use super::transaction::Transaction;
 use super::view::Readers;
@@ -39,6 +40,10 @@ const MAX_VACUUM_TIME: Duration = Duration::from_millis(200);
 /// How long one round of maintenance may rewrite rows. Most commands are rejected meanwhile anyway.
 const MAX_COMPACTION_TIME: Duration = Duration::from_millis(500);
 
+const STUCK_READ: &str = "a read keeps SQLite's write-ahead log from being reused, so that log grows \
+    until the disk is full. Its queries were interrupted, but its closure has not returned: do not \
+    wait or compute for long in a read";
+
 #[derive(Debug)]
 pub(super) struct Database {
     connector: Connector,
@@ -50,6 +55,8 @@ pub(super) struct Database {
     wal: File,
     /// The size of the log when commands last waited for reads in vain.
     waited_at_bytes: AtomicU64,
+    /// Whether a read that was interrupted still keeps the log large.
+    has_stuck_read: AtomicBool,
     /// When an evaluation last found room for its commit.
     had_room_at: Mutex<Instant>,
     compaction: Mutex<Compaction>,
@@ -76,6 +83,7 @@ impl Database {
             idle_writer: Arc::new(Mutex::new(Some(writer))),
             wal: File::options().write(true).open(connector.path().with_file_name(WAL_FILE))?,
             waited_at_bytes: AtomicU64::new(0),
+            has_stuck_read: AtomicBool::new(false),
             had_room_at: Mutex::new(Instant::now()),
             compaction: Mutex::default(),
             needs_compaction: AtomicBool::new(true),
@@ -148,10 +156,42 @@ impl Database {
         self.remove_uncommitted_frames(writer)
     }
 
+    /// Returns the error for a replay that has failed with `error`.
+    ///
+    /// The leader may have written with an older version of a function, or have rebuilt an index
+    /// that is stale here. This member cannot fail the statement, so it rebuilds the index too.
+    pub(super) fn on_failed_replay(
+        &self,
+        transaction: &Transaction,
+        error: io::Error,
+    ) -> io::Error {
+        if error.kind() != io::ErrorKind::InvalidData && !is_caused_by::<Divergence>(&error) {
+            return error;
+        }
+        let integrity = &self.readers.integrity;
+        match self.abort(transaction).and_then(|()| integrity.rebuild_stale_indexes()) {
+            Ok(indexes) if indexes.is_empty() => error,
+            Ok(indexes) => {
+                let message = format!("it has met the stale indexes {indexes:?}, now rebuilt");
+                io::Error::new(io::ErrorKind::ResourceBusy, message)
+            }
+            Err(failure) => failure,
+        }
+    }
+
+    pub(super) fn problems(&self) -> Vec<String> {
+        let mut problems = self.readers.integrity.problems();
+        problems.extend(self.has_stuck_read.load(Ordering::Relaxed).then(|| STUCK_READ.to_owned()));
+        problems
+    }
+
     pub(super) fn commit(&self, transaction: Transaction, header: &[u8]) -> io::Result<()> {
         let writer = transaction.writer();
         let result =
             writer.discard_unclaimed().and_then(|()| writer.commit(header).map_err(io_error));
+        if result.is_ok() && writer.has_changed_schema() {
+            self.readers.integrity.forget();
+        }
         drop(transaction);
         self.needs_compaction.store(true, Ordering::Relaxed);
         if result.is_err() {
@@ -184,7 +224,7 @@ impl Database {
         // Free pages are returned first, because a compaction needs a little space.
         self.vacuum()?;
         if is_low_on_space {
-            self.compact()?;
+            self.compact().or_else(|error| self.skip_table_with_stale_index(error))?;
         }
         Ok(())
     }
@@ -234,15 +274,17 @@ impl Database {
         let timeout = if must_wait { MAX_WAIT_FOR_READS } else { BUSY_TIMEOUT };
         if bytes <= MAX_WAL_BYTES || self.truncate_wal(timeout)? {
             self.waited_at_bytes.store(0, Ordering::Relaxed);
+            self.has_stuck_read.store(false, Ordering::Relaxed);
             return Ok(true);
         }
 
         if must_wait {
             self.waited_at_bytes.store(bytes, Ordering::Relaxed);
         }
-        if is_low_on_space || bytes > MAX_WAL_BYTES_FOR_READS.max(self.file_bytes()?) {
-            self.readers.interrupt_old_reads();
-        }
+        let is_too_large =
+            is_low_on_space || bytes > MAX_WAL_BYTES_FOR_READS.max(self.file_bytes()?);
+        let has_stuck_read = is_too_large && self.readers.interrupt_old_reads();
+        self.has_stuck_read.store(has_stuck_read, Ordering::Relaxed);
         Ok(false)
     }
 
@@ -281,6 +323,13 @@ impl Database {
         {
             compaction.step(&db)?;
         }
+        Ok(())
+    }
+
+    /// Lets the compaction continue with the next table, if a stale index has caused its `error`.
+    fn skip_table_with_stale_index(&self, error: io::Error) -> io::Result<()> {
+        self.readers.integrity.explain(error)?;
+        self.compaction.lock().skip_table();
         Ok(())
     }
 

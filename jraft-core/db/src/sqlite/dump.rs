@@ -14,14 +14,16 @@ use std::io::{self, BufRead, Write};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Params, Statement};
 
+use super::bindable::bindable;
 use super::connection::{io_error, pragma, sql_error};
-use super::sql;
+use super::{sql, statistics};
 use crate::files::{check_format, read_array, read_field, write_field};
 
 const FORMAT: &str = "jraft sqlite 1\n";
 /// The application's part of the schema.
 const SCHEMA: &str = "sqlite_schema WHERE name NOT GLOB 'sqlite_*'
                       AND tbl_name NOT IN ('jraft_header', 'jraft_probe')";
+const IS_VIRTUAL: &str = "(type = 'table' AND rootpage = 0)";
 
 /// Precedes the parameters of each execution of a statement.
 const EXECUTION: u8 = 1;
@@ -49,8 +51,17 @@ impl Step {
 
 /// Exports the database of any connection. Concurrent writers require an open transaction.
 pub(super) fn export(db: &Connection, output: &mut dyn Write) -> io::Result<()> {
+    export_except(db, &|_| false, output)
+}
+
+/// Like [`export`], without the rows of the tables for which `is_omitted` returns `true`.
+pub(super) fn export_except(
+    db: &Connection,
+    is_omitted: &dyn Fn(&str) -> bool,
+    output: &mut dyn Write,
+) -> io::Result<()> {
     output.write_all(FORMAT.as_bytes())?;
-    for step in plan(db).map_err(io_error)? {
+    for step in plan(db, is_omitted).map_err(io_error)? {
         write_field(output, step.sql.as_bytes())?;
         match step.parameter_query {
             Some(query) => write_rows(db, &query, output)?,
@@ -61,13 +72,22 @@ pub(super) fn export(db: &Connection, output: &mut dyn Write) -> io::Result<()> 
     Ok(())
 }
 
-/// Returns the statements of an export.
-fn plan(db: &Connection) -> rusqlite::Result<Vec<Step>> {
-    let virtual_tables = format!("SELECT name FROM {SCHEMA} AND type = 'table' AND rootpage = 0");
-    if let Some(table) = strings(db, &virtual_tables, [])?.first() {
-        return Err(sql_error(format!("the virtual table {table} cannot be replicated")));
+/// Appends a statement to an export, which is executed once for each of `rows`.
+pub(super) fn append<'a>(
+    sql: &str,
+    rows: impl IntoIterator<Item = Vec<ValueRef<'a>>>,
+    output: &mut dyn Write,
+) -> io::Result<()> {
+    write_field(output, sql.as_bytes())?;
+    for row in rows {
+        output.write_all(&[EXECUTION])?;
+        row.into_iter().try_for_each(|value| write_value(value, output))?;
     }
+    output.write_all(&[END_OF_STATEMENT])
+}
 
+/// Returns the statements of an export.
+fn plan(db: &Connection, is_omitted: &dyn Fn(&str) -> bool) -> rusqlite::Result<Vec<Step>> {
     let mut plan = Vec::new();
     for name in sql::FILE_SETTINGS {
         let value = pragma(db, name)?;
@@ -76,10 +96,11 @@ fn plan(db: &Connection) -> rusqlite::Result<Vec<Step>> {
         }
     }
     plan.extend(definitions(db, "table")?.into_iter().map(Step::once));
-    for table in tables(db)? {
-        plan.push(copy_table(db, &table)?);
+    for table in tables(db)?.iter().filter(|table| !is_omitted(table)) {
+        plan.push(copy_table(db, table)?);
     }
     plan.extend(copy_counters(db)?);
+    plan.extend(copy_virtual_tables(db)?);
 
     // An index is built from sorted keys, so that each page is written once. SQLite stores the
     // text of its definition up to the semicolon, so this one keeps the text exactly as it is.
@@ -90,12 +111,46 @@ fn plan(db: &Connection) -> rusqlite::Result<Vec<Step>> {
     }
     // Triggers come last, so that the import does not fire them.
     plan.extend(definitions(db, "trigger")?.into_iter().map(Step::once));
+    if has_table(db, "sqlite_stat1")? {
+        plan.extend(statistics::CREATE_TABLE.map(|sql| Step::once(sql.to_owned())));
+        plan.push(copy_table(db, "sqlite_stat1")?);
+    }
     Ok(plan)
 }
 
+/// Returns the statements that declare the virtual tables. Their data is in ordinary tables, which
+/// are copied exactly. `CREATE VIRTUAL TABLE` would create and fill those again.
+fn copy_virtual_tables(db: &Connection) -> rusqlite::Result<Vec<Step>> {
+    if virtual_tables(db)?.is_empty() {
+        return Ok(Vec::new());
+    }
+    let insert = Step {
+        sql: "INSERT INTO sqlite_schema VALUES('table', ?1, ?1, 0, ?2)".to_owned(),
+        parameter_query: Some(virtual_tables_query()),
+    };
+    let set_writable = |value| Step::once(format!("PRAGMA writable_schema = {value}"));
+    Ok(vec![set_writable("ON"), insert, set_writable("RESET")])
+}
+
+/// Returns the name and the definition of each virtual table.
+pub(super) fn virtual_tables(db: &Connection) -> rusqlite::Result<Vec<(String, String)>> {
+    db.prepare(&virtual_tables_query())?.query_map([], |row| row.try_into())?.collect()
+}
+
+fn virtual_tables_query() -> String {
+    format!("SELECT name, sql FROM {SCHEMA} AND {IS_VIRTUAL} ORDER BY rowid")
+}
+
+pub(super) fn has_table(db: &Connection, name: &str) -> rusqlite::Result<bool> {
+    db.prepare("SELECT 1 FROM main.sqlite_schema WHERE name = ?1")?.exists([name])
+}
+
 /// Returns the statements that have created the application's objects of one `kind`, in order.
+/// Virtual tables are omitted.
 pub(super) fn definitions(db: &Connection, kind: &str) -> rusqlite::Result<Vec<String>> {
-    strings(db, &format!("SELECT sql FROM {SCHEMA} AND type = ?1 ORDER BY rowid"), [kind])
+    let query =
+        format!("SELECT sql FROM {SCHEMA} AND type = ?1 AND NOT {IS_VIRTUAL} ORDER BY rowid");
+    strings(db, &query, [kind])
 }
 
 /// Returns the statements that restore the counters of `AUTOINCREMENT`. They do not depend on
@@ -105,7 +160,7 @@ fn copy_counters(db: &Connection) -> rusqlite::Result<Vec<Step>> {
     if definitions(db, "table")?.iter().any(|table| sql::has_keyword(table, "autoincrement")) {
         // The insertions have changed the counters.
         steps.push("DELETE FROM sqlite_sequence");
-    } else if db.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_sequence'")?.exists([])?
+    } else if has_table(db, "sqlite_sequence")?
         && db.prepare("SELECT 1 FROM sqlite_sequence")?.exists([])?
     {
         // Only this creates `sqlite_sequence`.
@@ -243,7 +298,7 @@ pub(super) fn bind_row(statement: &mut Statement<'_>, input: &mut dyn BufRead) -
             BLOB => ValueRef::Blob(&field),
             _ => return Err(io::Error::other(format!("unknown type of value: {tag}"))),
         };
-        statement.raw_bind_parameter(parameter, value).map_err(io_error)?;
+        statement.raw_bind_parameter(parameter, bindable(value)).map_err(io_error)?;
     }
     Ok(())
 }
@@ -260,8 +315,11 @@ pub(super) fn compute_virtual_columns(db: &Connection) -> rusqlite::Result<()> {
     Ok(())
 }
 
+/// Returns the tables that store rows, including those in which virtual tables keep their data.
 pub(super) fn tables(db: &Connection) -> rusqlite::Result<Vec<String>> {
-    strings(db, &format!("SELECT name FROM {SCHEMA} AND type = 'table' ORDER BY name"), [])
+    let query =
+        format!("SELECT name FROM {SCHEMA} AND type = 'table' AND rootpage > 0 ORDER BY name");
+    strings(db, &query, [])
 }
 
 fn has_row_ids(db: &Connection, table: &str) -> rusqlite::Result<bool> {
@@ -276,6 +334,6 @@ pub(super) fn strings(
     db.prepare(sql)?.query_map(params, |row| row.get(0))?.collect()
 }
 
-fn quote(name: &str) -> String {
+pub(super) fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }

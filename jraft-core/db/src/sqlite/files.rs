@@ -1,14 +1,18 @@
 //! Converts an ordinary SQLite file to the backup of a group, and a backup to such a file.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
 use jraft_core::store::Backup;
+use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension};
 
 use super::dump;
+use super::extensions::{self, Extensions};
+use super::virtual_tables::{MODULES, VirtualTable};
 
 /// The size of the buffers, and thus the interval between two reports of progress.
 const BUFFER_BYTES: usize = 128 << 10;
@@ -28,9 +32,9 @@ pub struct FileOptions {
 impl FileOptions {
     /// Calls `prepare` on the connection to the file, before anything is read or written.
     ///
-    /// This is needed if the schema uses the application's own SQL functions or collations, for
-    /// example in an index. Pass the same function as to
-    /// [`Sqlite::open_with`](super::Sqlite::open_with).
+    /// This is needed if the application has its own SQL functions or collations: for the indexes
+    /// of the file, and so that commands may use them before the next migration. Pass the same
+    /// function as to [`Sqlite::open_with`](super::Sqlite::open_with).
     #[must_use]
     pub fn prepare(
         mut self,
@@ -83,7 +87,7 @@ impl fmt::Debug for FileOptions {
 ///
 /// - is not an SQLite database, or is corrupt;
 /// - has a row that violates a foreign key;
-/// - has a virtual table, such as a full-text index;
+/// - has a virtual table other than of FTS5 or R*Tree;
 /// - uses the row ID 2⁶³ − 1, after which SQLite chooses row IDs at random;
 /// - has a table or another object whose name starts with `jraft_`;
 /// - needs a function or a collation that [`FileOptions::prepare`] does not add.
@@ -161,16 +165,30 @@ fn export_file(file: &Path, output: &mut dyn Write, options: &FileOptions) -> io
     let output = Progress::new(output, total.cast_unsigned(), options);
     let mut output = BufWriter::with_capacity(BUFFER_BYTES, output);
     dump::export(&db, &mut output)?;
+    append_extensions(&db, &mut output)?;
     output.flush()
+}
+
+/// Records the application's SQL functions, as the migrations would have that the file skips.
+fn append_extensions(db: &Connection, output: &mut dyn Write) -> io::Result<()> {
+    let keys = Extensions::of(db).map_err(sql_error)?.keys();
+    if keys.is_empty() {
+        return Ok(());
+    }
+    dump::append(extensions::CREATE_TABLE, [Vec::new()], output)?;
+    let rows = keys.iter().map(|key| vec![ValueRef::from(key.as_str())]);
+    dump::append(extensions::INSERT_KEY, rows, output)
 }
 
 /// Describes the first object that a replicated database cannot have.
 fn schema_problem(db: &Connection) -> rusqlite::Result<Option<String>> {
-    let virtual_tables = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage = 0";
-    if let Some(table) = first_text(db, virtual_tables)? {
-        return Ok(Some(format!(
-            "{table} is a virtual table, which cannot be replicated: drop it in a copy of the file"
-        )));
+    for VirtualTable { name, module } in VirtualTable::list(db)? {
+        if !MODULES.contains(&module.as_str()) {
+            return Ok(Some(format!(
+                "{name} is a virtual table of the module {module}, which cannot be replicated: \
+                 drop it in a copy of the file, or convert it to fts5 or rtree"
+            )));
+        }
     }
     let reserved_names = "SELECT name FROM sqlite_schema WHERE lower(name) GLOB 'jraft_*'";
     Ok(first_text(db, reserved_names)?.map(|name| {
@@ -204,7 +222,7 @@ fn row_id_problem(db: &Connection) -> rusqlite::Result<Option<String>> {
     let mut tables = db.prepare(
         "SELECT list.name, min(alias.column1)
          FROM pragma_table_list AS list, (VALUES ('rowid'), ('_rowid_'), ('oid')) AS alias
-         WHERE list.schema = 'main' AND list.type = 'table' AND NOT list.wr
+         WHERE list.schema = 'main' AND list.type IN ('table', 'shadow') AND NOT list.wr
            AND alias.column1 NOT IN (SELECT lower(name) FROM pragma_table_xinfo(list.name))
          GROUP BY list.name",
     )?;
@@ -265,6 +283,7 @@ fn import_backup(backup: &Backup, file: &Path, options: &FileOptions) -> io::Res
     db.execute_batch("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF").map_err(sql_error)?;
     let input = Progress::new(backup.open_export()?, backup.export_bytes(), options);
     dump::import(&db, &mut BufReader::with_capacity(BUFFER_BYTES, input))?;
+    extensions::record(&db, &BTreeSet::new()).map_err(sql_error)?;
     db.close().map_err(|(_, error)| sql_error(error))
 }
 

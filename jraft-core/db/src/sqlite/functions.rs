@@ -11,19 +11,25 @@ use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::{FromSql, Value, ValueRef};
 use rusqlite::{Connection, Result, params_from_iter};
 
+use super::bindable::bindable;
 use super::connection::sql_error;
 use super::rules::refused;
 use super::sql::is_any_of;
 
 const USE_COMMAND: &str = "put the value into the command";
+const NOT_IN_OLDEST: &str = "a member with SQLite 3.51 lacks it, so compute the value in Rust";
 
-/// The functions whose result differs between members, each with the remedy.
-const REFUSED_FUNCTIONS: [(&str, &str); 5] = [
-    ("total_changes", "count in a table"),
-    ("sqlite_version", USE_COMMAND),
-    ("sqlite_source_id", USE_COMMAND),
-    ("sqlite_compileoption_get", USE_COMMAND),
-    ("sqlite_compileoption_used", USE_COMMAND),
+/// The functions whose result differs between members, each with its number of arguments (-1 for
+/// any) and the remedy.
+const REFUSED_FUNCTIONS: [(&str, i32, &str); 8] = [
+    ("total_changes", 0, "count in a table"),
+    ("sqlite_version", 0, USE_COMMAND),
+    ("sqlite_source_id", 0, USE_COMMAND),
+    ("sqlite_compileoption_get", 1, USE_COMMAND),
+    ("sqlite_compileoption_used", 1, USE_COMMAND),
+    ("fts5_source_id", 0, USE_COMMAND),
+    ("json_array_insert", -1, NOT_IN_OLDEST),
+    ("jsonb_array_insert", -1, NOT_IN_OLDEST),
 ];
 
 const DATE_FUNCTIONS: [&str; 7] =
@@ -80,8 +86,8 @@ impl Inputs {
     pub(super) fn install(db: &Connection) -> Result<Arc<Mutex<Self>>> {
         let inputs = Arc::new(Mutex::new(Self::default()));
         let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
-        for (name, remedy) in REFUSED_FUNCTIONS {
-            db.create_scalar_function(name, -1, flags, move |_| -> Result<Value> {
+        for (name, arguments, remedy) in REFUSED_FUNCTIONS {
+            db.create_scalar_function(name, arguments, flags, move |_| -> Result<Value> {
                 Err(refused(&format!("{name}(); {remedy}")))
             })?;
         }
@@ -187,8 +193,11 @@ impl Inputs {
             let is_subsecond = is_any_of(word, &["subsec", "subsecond"]);
             if position >= first_modifier {
                 // The current time is known to be in UTC, so that modifier does nothing.
-                if is_any_of(word, &["localtime"]) || (is_any_of(word, &["utc"]) && !has_now) {
-                    let reason = format!("{name}() in the local time zone; add a fixed offset");
+                let is_local =
+                    is_any_of(word, &["localtime"]) || (is_any_of(word, &["utc"]) && !has_now);
+                if is_local && self.is_writing {
+                    let reason =
+                        format!("{name}() in the local time zone, in a write; add a fixed offset");
                     return Err(refused(&reason));
                 }
             } else if is_subsecond || is_any_of(word, &["now"]) {
@@ -214,6 +223,7 @@ impl Inputs {
             None => Connection::open_in_memory()?,
         };
         let mut statement = self.builtins.insert(db).prepare_cached(sql)?;
+        let arguments = arguments.iter().copied().map(bindable);
         statement.query_row(params_from_iter(arguments), |row| row.get(0))
     }
 }

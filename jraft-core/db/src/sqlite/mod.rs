@@ -15,17 +15,48 @@
 //!
 //! Every member must compute the same result, so these fail in a [`Transaction`]:
 //!
-//! - The local time zone, `total_changes()`, and the functions that describe the build of SQLite.
+//! - `total_changes()`, the functions that describe the build of SQLite, and those that SQLite 3.51
+//!   lacks, such as `json_array_insert()`.
+//! - The local time zone, if the statement writes.
 //! - `'now'` as the argument of a date function that an index or a generated column also calls, if
-//!   the statement writes. Pass `CURRENT_TIMESTAMP` instead.
-//! - `ATTACH` and virtual tables.
+//!   the statement inserts or updates rows. Pass `CURRENT_TIMESTAMP` instead.
+//! - `ATTACH`, and virtual tables other than those of [FTS5 and
+//!   R*Tree](#full-text-search-and-rtree).
+//! - Some of the application's own [functions and collations](#functions-and-collations).
 //! - A pointer as a [parameter](#parameters) of a statement that writes.
 //! - The row ID 2⁶³ − 1, after which SQLite chooses row IDs at random.
 //! - Outside of a migration: `BEGIN`, `COMMIT`, `ROLLBACK` and `SAVEPOINT` (use
-//!   [`Transaction::savepoint`]), `ANALYZE`, `VACUUM`, temporary objects, and every `PRAGMA` that
-//!   changes something or describes the file.
+//!   [`Transaction::savepoint`]), `VACUUM`, temporary objects, and every `PRAGMA` that changes
+//!   something or describes the file.
 //!
 //! A [`View`] cannot write either, but may use all functions. It gets the system's time.
+//!
+//! # Functions and collations
+//!
+//! The application can add these with [`Sqlite::open_with`]. A [`View`] may use all of them. In a
+//! [`Transaction`], two rules apply:
+//!
+//! - A function must be registered with `SQLITE_DETERMINISTIC`. Compute any other value in Rust,
+//!   and pass it as a parameter.
+//! - A command may write only with those that existed at the last migration, because only then are
+//!   all members known to have them. To add one, raise `VERSION`, even if the schema stays the
+//!   same. Use it once `context.version` has reached that version.
+//!
+//! # Statistics
+//!
+//! `ANALYZE` works in a migration, in a command and in `jraft-admin sql --write`. The leader
+//! computes `sqlite_stat1`, and the log carries its rows, so all members choose the same plans.
+//! Statistics are part of snapshots, backups and the hash check. There is no `sqlite_stat4`.
+//!
+//! # Full-text search and R*Tree
+//!
+//! The modules `fts5`, `fts5vocab`, `rtree` and `rtree_i32` are supported. Their indexes are
+//! replicated exactly, and only they may write to the tables that store them. FTS5 stores a segment
+//! for each statement, as it does outside of a transaction, so index many rows with one statement.
+//!
+//! Members with different versions of SQLite build different bytes from the same writes. The hash
+//! check therefore compares the words and positions in a full-text index, and the IDs and auxiliary
+//! columns in an R*Tree. It omits the coordinates, which those versions also round differently.
 //!
 //! # Parameters
 //!
@@ -50,7 +81,7 @@
 //! | temporary tables, views and triggers | dropped at the end of the migration; `AUTOINCREMENT` is refused |
 //! | `PRAGMA user_version`, `application_id` | replicated, and part of a backup |
 //! | `PRAGMA foreign_keys`, `defer_foreign_keys`, `legacy_alter_table`, `recursive_triggers`, `ignore_check_constraints` | until the end of the migration |
-//! | `VACUUM`, `ANALYZE`, and pragmas for tuning, such as `journal_mode` or `optimize` | none |
+//! | `VACUUM`, and pragmas for tuning, such as `journal_mode` or `optimize` | none |
 //!
 //! # Foreign keys
 //!
@@ -61,11 +92,11 @@
 //!
 //! # Rules that are not enforced
 //!
-//! - Use `ORDER BY` wherever the order of rows affects a write. Another version of SQLite may
-//!   choose another plan.
-//! - Functions and collations from [`Sqlite::open_with`] must be deterministic, and must not change
-//!   between releases. Write with a new one only once all members have it, for example by raising
-//!   `VERSION` and checking `context.version`.
+//! No check can enforce these. The first two matter only while members run different releases.
+//!
+//! - Before you upgrade SQLite, use `ORDER BY` wherever the order of rows affects a write, because
+//!   the new version may choose another plan. Use its new syntax only once all members have it.
+//! - Do not change what a function or a collation returns. Add one with another name instead.
 //! - Do not write the row IDs or page numbers of `sqlite_schema`, which a snapshot changes.
 //!
 //! A member halts, and names the statement, if a write changes other rows than on the leader. Only
@@ -93,27 +124,45 @@
 //!
 //! # Corruption
 //!
-//! A member stops if any read finds a malformed page, or the periodic hash check finds an index
-//! that does not match its table. But SQLite's pages have no checksums. Only the hash check detects
-//! a changed value, which a snapshot can meanwhile copy to other members. Prefer a file system with
-//! checksums.
+//! A member stops if any read or the periodic hash check finds a malformed page. But SQLite's pages
+//! have no checksums. Only the hash check detects a changed value, which a snapshot can meanwhile
+//! copy to other members. Prefer a file system with checksums.
+//!
+//! An index that does not match its table is *stale*, and stops no member. A change to SQLite or to
+//! a function can cause that on all members at once. Queries that use the index may then miss rows,
+//! and a statement that notices fails. Its error and the status name the index, as does each hash
+//! check. `REINDEX` repairs it. A member that meets a stale index in a replay rebuilds it by
+//! itself.
+//!
+//! # Versions of SQLite
+//!
+//! This crate accepts rusqlite 0.38 to 0.44, which bundle SQLite 3.51 to 3.55, so that Cargo can
+//! choose a version that other crates accept too. Use the re-export [`rusqlite`] to get the same
+//! one. `jraft-admin status` shows the version of SQLite on each member.
 
+mod bindable;
 mod compaction;
 mod connection;
 mod database;
 mod dump;
+mod extensions;
 mod files;
 mod functions;
+mod integrity;
+mod operator;
 mod parameters;
 mod query;
 mod recorder;
 mod recording;
 mod retained;
 mod rules;
+mod schema;
 mod sql;
 mod statement;
+mod statistics;
 mod transaction;
 mod view;
+mod virtual_tables;
 mod writer;
 
 use std::fs::{self, File};
@@ -122,6 +171,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use jraft_core::ApplyError;
+use jraft_core::admin::SqlResult;
 use jraft_core::store::{Call, Interrupt, Location, Recording, Store};
 use parking_lot::Mutex;
 pub use rusqlite;
@@ -156,8 +206,9 @@ impl Sqlite {
     /// Opens the store like [`Store::open`], and calls `prepare` on each connection that it opens.
     ///
     /// Call this from [`StoredApp::open`](jraft_core::StoredApp::open) to add SQL functions or
-    /// collations. Commands, reads, repairs and restores all get them. `prepare` must not write,
-    /// and the store overrides its journal mode and `foreign_keys`.
+    /// collations, which must follow [some rules](self#functions-and-collations). Commands, reads,
+    /// repairs and restores all get them. `prepare` cannot write, and its `PRAGMA optimize` has no
+    /// effect. The store overrides its journal mode and `foreign_keys`.
     ///
     /// ```
     /// use jraft_core::store::Location;
@@ -238,15 +289,22 @@ impl Store for Sqlite {
             database.check_room_to_commit(transaction, &recording, &self.location)?;
             Ok(recording)
         });
-        if matches!(result, Err(_) | Ok(Recording::Aborted(_))) {
+        if matches!(result, Err(_) | Ok(Recording::Aborted(_) | Recording::Paused(_))) {
             // If this fails, the next maintenance frees the space.
             drop(database.abort(transaction));
         }
+        // The next leader would meet a stale index too, so that fails only this call.
+        let result = result.or_else(|error| {
+            let message = database.readers.integrity.explain(error)?;
+            Ok(Recording::Aborted(ApplyError::new(message)))
+        });
         result.map_err(retry_if_transient)
     }
 
     fn replay(&self, transaction: &Transaction, writes: &[u8]) -> io::Result<()> {
-        transaction.writer().replay(writes).map_err(retry_if_transient)
+        let result = transaction.writer().replay(writes);
+        let result = result.map_err(|error| self.database().on_failed_replay(transaction, error));
+        result.map_err(retry_if_transient)
     }
 
     fn commit(&self, transaction: Transaction, header: &[u8]) -> io::Result<()> {
@@ -267,6 +325,10 @@ impl Store for Sqlite {
 
     fn export(view: &View, output: &mut dyn Write) -> io::Result<()> {
         dump::export(view, output)
+    }
+
+    fn export_for_hash(view: &View, output: &mut dyn Write) -> io::Result<()> {
+        view.export_for_hash(output)
     }
 
     fn import(&self, input: &mut dyn BufRead) -> io::Result<()> {
@@ -293,6 +355,22 @@ impl Store for Sqlite {
 
     fn verify(view: &View) -> io::Result<()> {
         view.verify()
+    }
+
+    fn engine(&self) -> Option<String> {
+        Some(format!("SQLite {}", rusqlite::version()))
+    }
+
+    fn problems(&self) -> Vec<String> {
+        self.database().problems()
+    }
+
+    fn query_sql(view: &View, script: &str, result: &mut SqlResult) -> Result<(), ApplyError> {
+        operator::query(view, script, result)
+    }
+
+    fn write_sql(db: &Transaction, script: &str, result: &mut SqlResult) -> Result<(), ApplyError> {
+        operator::write(db, script, result)
     }
 }
 

@@ -1,18 +1,21 @@
 //! Records the writes of one call of the application, enforces its limits, and undoes it.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use jraft_core::ApplyError;
 use jraft_core::store::{Call, CallKind, Recording};
 use rusqlite::{Error, ErrorCode, Result, Rows, Statement};
 
+use super::bindable::bindable;
 use super::connection::{is_fault, sql_error};
 use super::recording::Encoder;
 use super::rules::refused;
 use super::sql::{self, Directive};
 use super::writer::Writer;
+use crate::deadline::Deadline;
 
+/// Follows the error about the time limit.
+pub(super) const TIMEOUT_HINT: &str = " (`evaluation_timeout_ms`)";
 const UNFINISHED_WRITE: &str = "a write or a savepoint before the rows of a statement with \
                                 RETURNING are read or dropped; collect them first";
 
@@ -60,7 +63,7 @@ enum Origin {
 
 impl Recorder {
     pub(super) fn new(call: &Call, writer: &Writer) -> Self {
-        writer.set_deadline(call.timeout.and_then(|timeout| Instant::now().checked_add(timeout)));
+        writer.replace_deadline(call.timeout.map(Deadline::after));
         Self {
             call: *call,
             encoder: Encoder::default(),
@@ -73,7 +76,11 @@ impl Recorder {
         }
     }
 
-    pub(super) fn is_migration(&self) -> bool {
+    pub(super) const fn kind(&self) -> CallKind {
+        self.call.kind
+    }
+
+    fn is_migration(&self) -> bool {
         self.call.kind == CallKind::Migration
     }
 
@@ -143,7 +150,7 @@ impl Recorder {
 
     /// Gives `directive` the effect that it has on a connection of its own.
     pub(super) fn run_directive(&mut self, writer: &Writer, directive: &Directive) -> Result<()> {
-        if !self.is_migration() {
+        if !self.is_migration() && !matches!(directive, Directive::Analyze(_)) {
             return Err(refused("a statement of a migration in another call"));
         }
         self.before_write(writer)?;
@@ -183,6 +190,10 @@ impl Recorder {
                 self.encoder.add_setting(sql);
                 self.fail_on_error(writer, writer.execute_unrestricted(sql))
             }
+            Directive::Analyze(sql) => {
+                let result = self.analyze(writer, sql);
+                self.fail_on_error(writer, result)
+            }
             Directive::Ignored => Ok(()),
         }
     }
@@ -193,17 +204,14 @@ impl Recorder {
         if is_fault(&error) || is_interruption(&error) || writer.db.is_autocommit() {
             self.fail(writer, error)
         } else {
-            writer.rules.explain(error)
+            writer.explain(error)
         }
     }
 
     /// Makes the call fail, whatever the application does with the returned error.
     pub(super) fn fail(&mut self, writer: &Writer, error: Error) -> Error {
-        let error = if is_interruption(&error) {
-            self.timeout_error()
-        } else {
-            writer.rules.explain(error)
-        };
+        let error =
+            if is_interruption(&error) { self.timeout_error() } else { writer.explain(error) };
         if is_fault(&error)
             && let Error::SqliteFailure(code, message) = &error
         {
@@ -220,7 +228,7 @@ impl Recorder {
         result: Result<(), ApplyError>,
     ) -> Result<Recording> {
         let has_timed_out = self.failure.is_some() && writer.is_past_deadline();
-        writer.set_deadline(None);
+        let deadline = writer.replace_deadline(None).filter(|_| has_timed_out);
         let result = result.and_then(|()| {
             let writes = self.complete(writer);
             self.fail_on_error(writer, writes).map_err(|error| ApplyError::new(error.to_string()))
@@ -239,7 +247,10 @@ impl Recorder {
             return Ok(Recording::Failed(error));
         }
         writer.abort();
-        is_undone.map(|_| Recording::Aborted(error))
+        is_undone.map(|_| match deadline {
+            Some(deadline) => deadline.recording(error),
+            None => Recording::Aborted(error),
+        })
     }
 
     /// Runs the checks that a commit would, and returns the recording.
@@ -248,14 +259,15 @@ impl Recorder {
         if self.is_writing {
             return Err(sql_error("the rows of a statement with RETURNING were leaked"));
         }
-        if self.is_migration() && self.progress != Progress::Unused {
-            self.release(writer, 0)?;
-            writer.end_migration()?;
+        if self.is_migration() {
+            self.end_migration(writer)?;
         }
         if self.progress != Progress::HasWritten {
-            return Ok(Vec::new());
+            // A migration that does nothing else may still have recorded the extensions.
+            return Ok(self.encoder.finish(self.call.kind, &writer.inputs.lock()));
         }
 
+        writer.flush()?;
         if self.has_altered_table {
             writer.check_virtual_columns()?;
             writer.check_indexes_with_quotes()?;
@@ -270,6 +282,22 @@ impl Recorder {
             writer.control("RELEASE jraft_call")?;
         }
         Ok(writes)
+    }
+
+    fn end_migration(&mut self, writer: &Writer) -> Result<()> {
+        self.before_statement(writer)?;
+        self.release(writer, 0)?;
+        if let Some(keys) = writer.changed_extensions()? {
+            self.encoder.add_extensions(&keys);
+            writer.record_extensions(&keys)?;
+        }
+        writer.end_migration()
+    }
+
+    fn analyze(&mut self, writer: &Writer, sql: &str) -> Result<()> {
+        let statistics = writer.analyze(sql)?;
+        self.encoder.add_statistics(&statistics);
+        writer.set_statistics(&statistics)
     }
 
     /// Undoes the call. Returns `false` if only dropping the transaction can.
@@ -309,7 +337,7 @@ impl Recorder {
                 self.check_size(self.encoder.position() + value.as_bytes().map_or(0, <[u8]>::len))?;
                 self.encoder.add_value(value);
                 parameter += 1;
-                statement.raw_bind_parameter(parameter, value)?;
+                statement.raw_bind_parameter(parameter, bindable(value))?;
             }
         }
         assert_eq!(parameter, statement.parameter_count(), "each parameter must be recorded");
@@ -332,6 +360,7 @@ impl Recorder {
     /// Undoes the writes since the savepoint at `depth`, which stays open.
     fn roll_back_to(&mut self, writer: &Writer, depth: usize) -> Result<()> {
         self.release(writer, depth + 1)?;
+        self.fail_on_error(writer, writer.flush())?;
         self.fail_on_error(writer, writer.roll_back_to("jraft_inner"))?;
         let savepoint = &mut self.savepoints[depth];
         self.encoder.roll_back_to(savepoint.position);
@@ -381,7 +410,7 @@ impl Recorder {
     fn timeout_error(&self) -> Error {
         let timeout = self.call.timeout.unwrap_or_default();
         sql_error(format!(
-            "its SQL and Rust code exceeded the time limit of {timeout:?} (`evaluation_timeout_ms`)"
+            "its SQL and Rust code exceeded the time limit of {timeout:?}{TIMEOUT_HINT}"
         ))
     }
 }

@@ -8,6 +8,8 @@
 //!          | 03, step..., 04                                 steps that were rolled back
 //!          | 05, SQL field                                   a pragma of a migration
 //!          | 06, is enforced u8                              foreign keys in a migration
+//!          | 07, JSON field                                  the result of ANALYZE
+//!          | 08, keys field, separated by 00                 the extensions at a migration
 //! outcome:   is success u8, changes u32, hash of the row IDs u32
 //! ```
 //!
@@ -15,9 +17,9 @@
 //! were rolled back are replayed too, because later ones can observe them in `last_insert_rowid()`.
 //! Every later release must read this format. The test `format_of_recordings_is_stable` pins it.
 
-use std::collections::BTreeMap;
-use std::io;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::{fmt, io};
 
 use jraft_core::GroupTime;
 use jraft_core::store::CallKind;
@@ -27,6 +29,7 @@ use rusqlite::{Error, Result};
 use super::connection::{io_error, is_fault};
 use super::dump;
 use super::functions::Inputs;
+use super::rules::MIGRATION_HINT;
 use super::sql::Directive;
 use super::writer::{Outcome, Writer};
 use crate::files::{read_array, take_field, write_field};
@@ -45,6 +48,8 @@ const SAVEPOINT: u8 = 3;
 const ROLLBACK: u8 = 4;
 const SETTING: u8 = 5;
 const FOREIGN_KEYS: u8 = 6;
+const STATISTICS: u8 = 7;
+const EXTENSIONS: u8 = 8;
 
 const FIELD_FITS: &str = "SQLite limits statements and values to 2 GiB";
 
@@ -71,8 +76,7 @@ impl Encoder {
         }
         let number = self.numbers.len() as u32;
         self.numbers.insert(Arc::clone(sql), number);
-        self.steps.push(WRITE);
-        write_field(&mut self.steps, sql.as_bytes()).expect(FIELD_FITS);
+        self.add_text(WRITE, sql);
     }
 
     pub(super) fn add_value(&mut self, value: ValueRef<'_>) {
@@ -86,8 +90,20 @@ impl Encoder {
     }
 
     pub(super) fn add_setting(&mut self, sql: &str) {
-        self.steps.push(SETTING);
-        write_field(&mut self.steps, sql.as_bytes()).expect(FIELD_FITS);
+        self.add_text(SETTING, sql);
+    }
+
+    pub(super) fn add_statistics(&mut self, json: &str) {
+        self.add_text(STATISTICS, json);
+    }
+
+    pub(super) fn add_extensions(&mut self, keys: &BTreeSet<String>) {
+        self.add_text(EXTENSIONS, &keys.iter().map(String::as_str).collect::<Vec<_>>().join("\0"));
+    }
+
+    fn add_text(&mut self, tag: u8, text: &str) {
+        self.steps.push(tag);
+        write_field(&mut self.steps, text.as_bytes()).expect(FIELD_FITS);
     }
 
     pub(super) fn add_foreign_keys(&mut self, is_enforced: bool) {
@@ -170,7 +186,7 @@ fn decode_and_execute(writer: &Writer, mut input: &[u8]) -> io::Result<()> {
     if kind == CallKind::Migration {
         writer.end_migration().map_err(io_error)?;
     }
-    Ok(())
+    writer.flush().map_err(io_error)
 }
 
 struct Replay<'a> {
@@ -188,7 +204,7 @@ impl<'a> Replay<'a> {
         let [tag] = read_array(&mut self.input)?;
         match tag {
             WRITE => {
-                let sql = self.read_sql()?;
+                let sql = self.read_text()?;
                 self.statements.push(sql);
                 self.write(sql)
             }
@@ -203,11 +219,12 @@ impl<'a> Replay<'a> {
             }
             ROLLBACK if self.open_savepoints > 0 => {
                 self.open_savepoints -= 1;
+                writer.flush().map_err(io_error)?;
                 writer.roll_back_to("jraft_inner").map_err(io_error)?;
                 writer.control("RELEASE jraft_inner").map_err(io_error)
             }
             SETTING if self.kind == CallKind::Migration => {
-                let Some(Directive::Setting(sql)) = Directive::parse(self.read_sql()?) else {
+                let Some(Directive::Setting(sql)) = Directive::parse(self.read_text()?) else {
                     return Err(malformed("a setting is unknown"));
                 };
                 writer.execute_unrestricted(&sql).map_err(io_error)
@@ -215,6 +232,11 @@ impl<'a> Replay<'a> {
             FOREIGN_KEYS if self.kind == CallKind::Migration => {
                 let [is_enforced] = read_array(&mut self.input)?;
                 writer.set_foreign_keys(is_enforced != 0).map_err(io_error)
+            }
+            STATISTICS => writer.set_statistics(self.read_text()?).map_err(io_error),
+            EXTENSIONS if self.kind == CallKind::Migration => {
+                let keys = self.read_text()?.split_terminator('\0').map(str::to_owned).collect();
+                writer.record_extensions(&keys).map_err(io_error)
             }
             _ => Err(malformed(&format!("a step of type {tag} is unexpected"))),
         }
@@ -241,7 +263,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    fn read_sql(&mut self) -> io::Result<&'a str> {
+    fn read_text(&mut self) -> io::Result<&'a str> {
         let field = take_field(&mut self.input).ok_or(io::ErrorKind::UnexpectedEof)?;
         str::from_utf8(field).map_err(io::Error::other)
     }
@@ -256,15 +278,27 @@ fn failed(writer: &Writer, sql: &str, error: Error) -> io::Error {
     if is_fault(&error) {
         return io_error(error);
     }
-    diverged(sql, &writer.rules.explain(error).to_string())
+    diverged(sql, &writer.explain(error).to_string().replace(MIGRATION_HINT, ""))
 }
 
+/// The error of a replay whose result differs from the leader's.
+#[derive(Debug)]
+pub(super) struct Divergence(String);
+
+impl fmt::Display for Divergence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Divergence {}
+
 fn diverged(sql: &str, result: &str) -> io::Error {
-    io::Error::other(format!(
+    io::Error::other(Divergence(format!(
         "the statement `{sql:.300}` has another result than on the leader ({result}); the data, \
-         an SQL function or the version of SQLite differs. If all followers report this, discard \
-         no data: the leader may be the one that differs"
-    ))
+         an SQL function or the version of SQLite differs. Discard no data yet: the leader may be \
+         the one that differs, which `jraft-admin status` shows"
+    )))
 }
 
 fn malformed(reason: &str) -> io::Error {

@@ -7,9 +7,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
-use rusqlite::{Connection, Error, Result, ffi};
+use rusqlite::{Connection, Error, ErrorCode, Result, ffi};
 
-use super::sql::{is_any_of, is_setting};
+use super::connection::{Prepare, sql_error};
+use super::sql::{FILE_SETTINGS, is_any_of, is_setting};
+use super::virtual_tables::MODULES;
+
+/// Follows the error about an unknown table or column.
+pub(super) const MIGRATION_HINT: &str = "; a migration runs only once, so if you have edited one, \
+    raise `VERSION` and add another instead";
+/// The tables that the application may not use.
+const INTERNAL_TABLES: [&str; 6] = [
+    "jraft_header",
+    "jraft_probe",
+    "jraft_extensions",
+    "dbstat",
+    "pragma_data_version",
+    "pragma_page_size",
+];
 
 /// The pragmas that only describe the schema or the rows. `ALTER TABLE` runs `quick_check`.
 const ALLOWED_PRAGMAS: [&str; 10] = [
@@ -30,6 +45,8 @@ const ALLOWED_PRAGMAS: [&str; 10] = [
 pub(super) struct Rules {
     is_suspended: AtomicBool,
     is_migration: AtomicBool,
+    /// Set while the store runs the application's `ANALYZE`, to which only the time limit applies.
+    is_analyzing: AtomicBool,
     /// Why the last statement was refused. SQLite reports only "not authorized".
     refusal: Mutex<Option<&'static str>>,
 }
@@ -55,6 +72,13 @@ impl Rules {
         result
     }
 
+    pub(super) fn analyze(&self, db: &Connection, sql: &str) -> Result<()> {
+        self.is_analyzing.store(true, Ordering::Relaxed);
+        let result = db.execute_batch(sql);
+        self.is_analyzing.store(false, Ordering::Relaxed);
+        result
+    }
+
     pub(super) fn is_suspended(&self) -> bool {
         self.is_suspended.load(Ordering::Relaxed)
     }
@@ -64,9 +88,20 @@ impl Rules {
         self.is_migration.store(is_migration, Ordering::Relaxed);
     }
 
-    /// Adds the reason to `error`, if a statement has been refused since the last call.
+    /// Adds the reason to `error`, if a statement has been refused since the last call. Adds a hint
+    /// if it is about an unknown table or column.
     pub(super) fn explain(&self, error: Error) -> Error {
-        self.take_refusal().map_or(error, refused)
+        if let Some(reason) = self.take_refusal() {
+            return refused(reason);
+        }
+        let message = error.to_string();
+        let is_unknown_name = message.starts_with("no such table")
+            || message.starts_with("no such column")
+            || (message.starts_with("table ") && message.contains(" has no column named "));
+        if is_unknown_name && !message.ends_with(MIGRATION_HINT) {
+            return sql_error(message + MIGRATION_HINT);
+        }
+        error
     }
 
     pub(super) fn take_refusal(&self) -> Option<&'static str> {
@@ -74,14 +109,59 @@ impl Rules {
     }
 
     fn authorize(&self, context: AuthContext<'_>) -> Authorization {
-        if self.is_suspended() {
+        if self.is_suspended() || self.is_analyzing.load(Ordering::Relaxed) {
             return Authorization::Allow;
+        }
+        // This result makes SQLite delete the rows one by one, so that the update hook sees them.
+        if let AuthAction::Delete { table_name: "sqlite_stat1" } = context.action {
+            return Authorization::Ignore;
         }
         let is_migration = self.is_migration.load(Ordering::Relaxed);
         let Some(reason) = refusal(context, is_migration) else { return Authorization::Allow };
         *self.refusal.lock() = Some(reason);
         Authorization::Deny
     }
+}
+
+/// Runs the application's function that prepares `db`. It runs whenever one member opens a
+/// connection, so anything that it wrote would exist only there.
+#[allow(unused_mut, reason = "only newer versions of rusqlite need it")]
+pub(super) fn prepare_without_writes(mut db: Connection, prepare: &Prepare) -> Result<Connection> {
+    db.authorizer(Some(authorize_preparation))?;
+    let result = prepare(&db);
+    db.authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
+    match result {
+        Ok(()) => Ok(db),
+        Err(error) if is_denial(&error) => Err(refused(
+            "a write, a transaction or ATTACH in the function of `Sqlite::open_with`; write in a \
+             migration instead",
+        )),
+        Err(error) => Err(error),
+    }
+}
+
+fn is_denial(error: &Error) -> bool {
+    error.sqlite_error_code() == Some(ErrorCode::AuthorizationForStatementDenied)
+}
+
+fn authorize_preparation(context: AuthContext<'_>) -> Authorization {
+    use AuthAction as Action;
+    let is_allowed = match context.action {
+        // SQLite recommends this for every connection, but it would write statistics.
+        Action::Pragma { pragma_name, .. } if is_any_of(pragma_name, &["optimize"]) => {
+            return Authorization::Ignore;
+        }
+        Action::Pragma { pragma_name, pragma_value } => {
+            let is_in_file = is_any_of(pragma_name, &FILE_SETTINGS)
+                || is_any_of(pragma_name, &["schema_version", "writable_schema"]);
+            !is_in_file || pragma_value.is_none()
+        }
+        Action::Select | Action::Read { .. } | Action::Function { .. } | Action::Recursive => true,
+        // The first use of a virtual table asks for this, without writing.
+        Action::Update { table_name: "sqlite_master", .. } => true,
+        _ => false,
+    };
+    if is_allowed { Authorization::Allow } else { Authorization::Deny }
 }
 
 /// Marks a statement of the store, so that the application does not find it already authorized in
@@ -103,8 +183,15 @@ fn refusal(context: AuthContext<'_>, is_migration: bool) -> Option<&'static str>
             "control of the transaction; use `Transaction::savepoint` to undo writes"
         }
         Action::Attach { .. } | Action::Detach { .. } => "ATTACH, whose file is not replicated",
-        Action::Analyze { .. } => "ANALYZE, whose statistics are not in a snapshot",
-        Action::CreateVtable { .. } => "a virtual table, whose storage differs between members",
+        Action::Analyze { .. } => "this ANALYZE; run a plain `ANALYZE` in a command or a migration",
+        Action::DropTable { table_name: "sqlite_stat1" } => "DROP TABLE sqlite_stat1; use DELETE",
+        Action::CreateVtable { .. } if is_temporary => {
+            "a temporary virtual table; create it in the main database"
+        }
+        Action::CreateVtable { module_name, .. } if !is_any_of(module_name, &MODULES) => {
+            "a virtual table of this module, whose storage may differ between members; use fts5, \
+             fts5vocab, rtree or rtree_i32"
+        }
         Action::Pragma { pragma_name, pragma_value } if !is_allowed(pragma_name, pragma_value) => {
             "this PRAGMA; the documentation of `jraft_db::sqlite` lists those that a migration may \
              use, and `Sqlite::open_with` configures connections"
@@ -117,24 +204,30 @@ fn refusal(context: AuthContext<'_>, is_migration: bool) -> Option<&'static str>
         Action::CreateTable { table_name: "sqlite_sequence" } if is_temporary => {
             "AUTOINCREMENT in a temporary table"
         }
+        // This table is replicated, so an export reads it.
+        Action::Read { table_name: "jraft_extensions", .. } => return None,
         Action::Read { table_name, .. }
         | Action::Insert { table_name }
         | Action::Update { table_name, .. }
         | Action::Delete { table_name }
+        | Action::CreateTable { table_name }
+        | Action::CreateView { view_name: table_name }
         | Action::DropTable { table_name }
         | Action::AlterTable { table_name, .. }
         | Action::CreateIndex { table_name, .. }
         | Action::CreateTrigger { table_name, .. }
         | Action::CreateTempTrigger { table_name, .. }
-            if is_any_of(table_name, &["jraft_header", "jraft_probe", "dbstat"]) =>
+            if is_any_of(table_name, &INTERNAL_TABLES) =>
         {
-            "an internal table, which differs between members"
+            "an internal table, which is not the application's or differs between members"
         }
         _ => return None,
     })
 }
 
 fn is_allowed(pragma: &str, value: Option<&str>) -> bool {
-    let is_readable = is_setting(pragma) || is_any_of(pragma, &["encoding", "foreign_keys"]);
+    // Virtual tables read the last two. A write could get them only from a table-valued pragma.
+    let readable = ["encoding", "foreign_keys", "data_version", "page_size"];
+    let is_readable = is_setting(pragma) || is_any_of(pragma, &readable);
     is_any_of(pragma, &ALLOWED_PRAGMAS) || (is_readable && value.is_none())
 }

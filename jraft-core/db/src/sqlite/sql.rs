@@ -33,8 +33,8 @@ const IGNORED_PRAGMAS: [&str; 21] = [
     "wal_checkpoint",
 ];
 
-/// A statement of a migration that cannot run as it is, because the store owns the transaction and
-/// the connection.
+/// A statement that cannot run as it is, because the store owns the transaction and the connection.
+/// Only `ANALYZE` is allowed outside of a migration.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Directive {
     Begin,
@@ -46,6 +46,8 @@ pub(super) enum Directive {
     ForeignKeys(bool),
     /// The SQL that assigns one of [`CONNECTION_SETTINGS`] or [`FILE_SETTINGS`].
     Setting(String),
+    /// The SQL of an `ANALYZE`.
+    Analyze(String),
     /// A statement that does not change the data, such as `VACUUM`.
     Ignored,
 }
@@ -74,9 +76,8 @@ impl Directive {
             ["rollback", "to", name] | ["rollback", "to", "savepoint", name] => {
                 Self::RollbackTo(name.to_owned())
             }
-            ["vacuum" | "analyze"] | ["vacuum" | "analyze", _] | ["analyze", _, ".", _] => {
-                Self::Ignored
-            }
+            ["analyze"] | ["analyze", _] | ["analyze", _, ".", _] => Self::Analyze(sql.to_owned()),
+            ["vacuum"] | ["vacuum", _] => Self::Ignored,
             ["pragma", "main", ".", name, ..] => Self::parse_pragma(sql, name, &words[4..])?,
             ["pragma", name, ..] => Self::parse_pragma(sql, name, &words[2..])?,
             _ => return None,
@@ -171,6 +172,75 @@ pub(super) fn derived_value_functions(definition: &str) -> Vec<&str> {
         previous = token;
     }
     names
+}
+
+/// Returns the module in the definition of a virtual table.
+pub(super) fn module_of(definition: &str) -> Option<&str> {
+    Tokens(definition).skip_while(|token| !token.eq_ignore_ascii_case("using")).nth(1).map(unquote)
+}
+
+/// Returns the condition in the definition of a partial index.
+pub(super) fn condition_of(definition: &str) -> Option<&str> {
+    let mut tokens = Tokens(definition);
+    // An index has no subquery, so the keyword occurs only once.
+    tokens.find(|token| token.eq_ignore_ascii_case("where"))?;
+    Some(tokens.0)
+}
+
+/// A name in a statement that may refer to something that the application has registered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reference<'a> {
+    Call { name: &'a str, arguments: i32 },
+    Collation(&'a str),
+    Table(&'a str),
+}
+
+/// Returns the calls, collations and tables in `statement`. The result may include other names.
+pub(super) fn references(statement: &str) -> Vec<Reference<'_>> {
+    let tokens: Vec<&str> = Tokens(statement).collect();
+    let is_index = tokens.iter().take(3).any(|token| token.eq_ignore_ascii_case("index"));
+    let mut references = Vec::new();
+    for (position, pair) in tokens.windows(2).enumerate() {
+        let name = unquote(pair[1]);
+        let rest = &tokens[position + 2..];
+        // The parentheses after these names hold columns.
+        let is_table = is_any_of(pair[0], &["into", "table", "exists", "references", "view"])
+            || (is_index && pair[0].eq_ignore_ascii_case("on"));
+        if pair[0].eq_ignore_ascii_case("collate") {
+            references.push(Reference::Collation(name));
+        } else if let ["(", arguments @ ..] = rest
+            && !is_table
+        {
+            references.push(Reference::Call { name, arguments: count_arguments(arguments) });
+        } else if is_any_of(pair[0], &["from", "join"]) {
+            references.push(Reference::Table(name));
+        }
+        // These operators call the function of the same name.
+        if is_any_of(pair[1], &["regexp", "match", "like", "glob"]) {
+            references.push(Reference::Call { name, arguments: 2 });
+        }
+    }
+    references
+}
+
+/// Counts the arguments in `tokens`, which follow an opening parenthesis.
+fn count_arguments(tokens: &[&str]) -> i32 {
+    if matches!(tokens, [")", ..] | ["*", ")", ..]) {
+        return 0;
+    }
+    let mut count = 1;
+    let mut depth = 0_usize;
+    for token in tokens {
+        match *token {
+            "(" => depth += 1,
+            ")" if depth == 0 => break,
+            ")" => depth -= 1,
+            "," if depth == 0 => count += 1,
+            _ if depth == 0 && token.eq_ignore_ascii_case("order") => break,
+            _ => {}
+        }
+    }
+    count
 }
 
 pub(super) fn is_any_of(word: &str, words: &[&str]) -> bool {

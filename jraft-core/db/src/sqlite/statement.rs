@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::{fmt, mem};
 
+use jraft_core::store::CallKind;
 use rusqlite::fallible_streaming_iterator::FallibleStreamingIterator;
 use rusqlite::{CachedStatement, Error, Params, Result, Row};
 
@@ -37,11 +38,13 @@ struct Write<'a> {
 impl<'a> Statement<'a> {
     pub(super) fn prepare(transaction: &'a Transaction, sql: &str) -> Result<Self> {
         let sql = sql::trim_start(sql);
-        let is_migration = transaction.with_recorder(|recorder, writer| {
+        let kind = transaction.with_recorder(|recorder, writer| {
             recorder.before_statement(writer)?;
-            Ok(recorder.is_migration())
+            Ok(recorder.kind())
         })?;
-        if is_migration && let Some(directive) = Directive::parse(sql) {
+        let may_be_directive =
+            kind == CallKind::Migration || sql::starts_with_any_of(sql, &["analyze"]);
+        if may_be_directive && let Some(directive) = Directive::parse(sql) {
             return Ok(Self { transaction, prepared: Prepared::Directive(directive) });
         }
 
@@ -57,10 +60,23 @@ impl<'a> Statement<'a> {
         if !is_write {
             return Ok(Self { transaction, prepared: Prepared::Read(raw) });
         }
+        transaction.check_read(transaction.writer().check_extensions(sql, kind))?;
         let parameters = parameters::query_for(&raw).map(|query| db.prepare_cached(&query));
         let parameters = transaction.check_read(parameters.transpose())?;
         let write = Write { raw, sql: sql.into(), parameters };
         Ok(Self { transaction, prepared: Prepared::Write(write) })
+    }
+
+    pub(super) fn column_names(&self) -> Vec<String> {
+        let (Prepared::Read(raw) | Prepared::Write(Write { raw, .. })) = &self.prepared else {
+            return Vec::new();
+        };
+        raw.column_names().into_iter().map(str::to_owned).collect()
+    }
+
+    /// Returns whether this is an `INSERT`, an `UPDATE` or a `DELETE`.
+    pub(super) fn changes_rows(&self) -> bool {
+        matches!(&self.prepared, Prepared::Write(write) if !sql::changes_schema(&write.sql))
     }
 
     /// Runs the statement, and returns the number of rows that it changed. Fails if it has rows.

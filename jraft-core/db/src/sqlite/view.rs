@@ -1,6 +1,6 @@
 //! The views that reads receive: their connections, their interruption, and what they find corrupt.
 
-use std::io;
+use std::io::{self, Write};
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -9,9 +9,10 @@ use jraft_core::store::Interrupt;
 use parking_lot::Mutex;
 use rusqlite::{CachedStatement, Connection, Params, Result, Row};
 
-use super::connection::{Connector, corruption, io_error};
+use super::connection::{Connector, io_error};
+use super::integrity::Integrity;
 use super::rules::Rules;
-use super::sql;
+use super::{sql, virtual_tables};
 
 const MAX_IDLE_CONNECTIONS: usize = 4;
 /// How many instructions SQLite executes between two checks for an interrupt. No query is shorter,
@@ -78,19 +79,15 @@ impl View {
         Box::new(move || read.is_interrupted.store(true, Ordering::Relaxed))
     }
 
-    /// Checks all pages, and that the indexes match their tables.
+    /// Checks the current state of the database, unless that is closed. See [`Integrity::verify`].
     pub(super) fn verify(&self) -> io::Result<()> {
-        // A read-only connection skips `CHECK` constraints, whose result may depend on the time.
-        let result = self.query_row("PRAGMA integrity_check(1)", [], |row| row.get::<_, String>(0));
-        let error = match result {
-            Ok(result) if result == "ok" => return Ok(()),
-            Ok(result) => corruption(&format!("the database is malformed: {result}")),
-            Err(error) => io_error(error),
-        };
-        if let Some(readers) = self.readers.upgrade() {
-            readers.remember_corruption(&error);
-        }
-        Err(error)
+        let Some(readers) = self.readers.upgrade() else { return Ok(()) };
+        readers.integrity.verify().inspect_err(|error| readers.remember_corruption(error))
+    }
+
+    pub(super) fn export_for_hash(&self, output: &mut dyn Write) -> io::Result<()> {
+        let Reader { db, rules } = self.reader();
+        rules.suspended(|| virtual_tables::export_for_hash(db, output))
     }
 
     const fn reader(&self) -> &Reader {
@@ -111,8 +108,9 @@ impl Drop for View {
         if let Some(reader) = self.reader.take()
             && let Some(readers) = self.readers.upgrade()
             && let Err(error) = readers.give_back(reader)
+            && let Err(error) = readers.integrity.explain(io_error(error))
         {
-            readers.remember_corruption(&io_error(error));
+            readers.remember_corruption(&error);
         }
     }
 }
@@ -121,6 +119,7 @@ impl Drop for View {
 #[derive(Debug)]
 pub(super) struct Readers {
     connector: Connector,
+    pub(super) integrity: Integrity,
     idle: Mutex<Vec<Reader>>,
     /// The reads of the application, which the library limits in number.
     reads: Mutex<Vec<Weak<Read>>>,
@@ -128,9 +127,11 @@ pub(super) struct Readers {
     corruption: OnceLock<String>,
 }
 
+#[allow(unused_mut, reason = "only newer versions of rusqlite need it")]
 impl Readers {
     pub(super) fn new(connector: Connector) -> Arc<Self> {
         Arc::new(Self {
+            integrity: Integrity::new(connector.clone()),
             connector,
             idle: Mutex::default(),
             reads: Mutex::default(),
@@ -153,14 +154,17 @@ impl Readers {
         }
     }
 
-    /// Interrupts the reads that were already running at the previous call.
-    pub(super) fn interrupt_old_reads(&self) {
+    /// Interrupts the reads that were already running at the previous call. Returns whether one
+    /// is still running although it had been interrupted before.
+    pub(super) fn interrupt_old_reads(&self) -> bool {
         let reads = self.reads.lock();
+        let mut is_any_stuck = false;
         for read in reads.iter().filter_map(Weak::upgrade) {
             if read.is_old.swap(true, Ordering::Relaxed) {
-                read.is_interrupted.store(true, Ordering::Relaxed);
+                is_any_stuck |= read.is_interrupted.swap(true, Ordering::Relaxed);
             }
         }
+        is_any_stuck
     }
 
     pub(super) fn close_idle(&self) {

@@ -4,21 +4,26 @@
 //! same state, whatever ran on the connection before.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use jraft_core::GroupTime;
 use jraft_core::store::CallKind;
 use parking_lot::Mutex;
 use rusqlite::config::DbConfig;
 use rusqlite::hooks::Action;
-use rusqlite::{Connection, ErrorCode, Result, Rows, StatementStatus};
+use rusqlite::{Connection, Error, ErrorCode, Result, Rows, StatementStatus};
 
-use super::connection::{pragma, sql_error};
-use super::functions::{DateFunctions, Inputs, mix};
+use super::connection::{is_stale_virtual_table, pragma, sql_error};
+use super::extensions::{self, Extensions};
+use super::functions::{Inputs, mix};
+use super::integrity::overfull_partial_indexes;
 use super::retained::Retained;
 use super::rules::{Rules, internal, refused};
-use super::{dump, parameters, sql};
+use super::schema::Schema;
+use super::{dump, parameters, sql, statistics};
+use crate::deadline::Deadline;
 
 pub(super) const BUSY_TIMEOUT: Duration = Duration::from_millis(20);
 /// How many instructions SQLite executes between two checks of the deadline.
@@ -28,6 +33,10 @@ const DEADLINE_CHECK_INTERVAL: i32 = 100;
 const SETTINGS: &str = "
     PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = ON;
     PRAGMA cache_spill = 2000; PRAGMA temp_store = MEMORY;";
+
+/// Sets `last_insert_rowid()` to -1 and `changes()` to 1. Only a statement can, without unsafe
+/// code.
+const RESET_COUNTERS: &str = "REPLACE INTO main.jraft_header VALUES(-1, NULL)";
 
 /// `jraft_sequence` leaves the table `sqlite_sequence`, so that every member has that table.
 const INTERNAL_TABLES: &str = "
@@ -46,15 +55,23 @@ pub(super) struct Writer {
     pub(super) rules: Arc<Rules>,
     pub(super) inputs: Arc<Mutex<Inputs>>,
     pub(super) retained: RefCell<Retained>,
+    pub(super) extensions: Extensions,
     changed_rows: Arc<Mutex<ChangedRows>>,
-    deadline: Arc<Mutex<Option<Instant>>>,
+    deadline: Arc<Mutex<Option<Deadline>>>,
     state: Cell<State>,
     /// The statements that undo the settings of a migration.
     default_settings: String,
     has_changed_settings: Cell<bool>,
+    /// Whether the transaction has changed the schema or the statistics.
     has_changed_schema: Cell<bool>,
+    /// Whether SQLite's copy of those may differ from what a new connection would load.
+    needs_reload: Cell<bool>,
+    /// Whether a virtual table may hold changes of the last write in memory.
+    needs_flush: Cell<bool>,
+    /// Whether the last write has changed rows of `sqlite_stat1`.
+    has_edited_statistics: Cell<bool>,
     /// `None` until it is needed, and after a change.
-    schema: Cell<Option<Schema>>,
+    schema: RefCell<Option<Arc<Schema>>>,
 }
 
 /// The state of the SQL transaction. It begins with the first statement, which many calls lack.
@@ -66,18 +83,16 @@ enum State {
 }
 
 /// What the update hook has seen of the current write.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 struct ChangedRows {
+    /// The schema before the write, unless that changes it.
+    schema: Option<Arc<Schema>>,
     hash: u64,
     has_max_row_id: bool,
-}
-
-/// The features of the schema that need a check.
-#[derive(Clone, Copy, Debug, Default)]
-struct Schema {
-    has_deferred_keys: bool,
-    /// The date functions in indexes and generated columns.
-    derived_dates: DateFunctions,
+    has_statistics: bool,
+    deleted_count: u64,
+    /// The value of `total_changes()` before the write, if that is a `DELETE`.
+    total_before_deletion: Option<u64>,
 }
 
 /// The result of a write, which must be the same on every member.
@@ -96,11 +111,15 @@ impl Writer {
         db.busy_timeout(BUSY_TIMEOUT)?;
         // The plan decides the order of rows, so it must not depend on what was bound before.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
+        // Only their modules may write to the tables in which virtual tables keep their data.
+        db.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
         let mut default_settings = String::new();
         for name in sql::CONNECTION_SETTINGS {
             default_settings += &format!("PRAGMA {name} = {};", pragma(&db, name)?);
         }
 
+        let extensions = Extensions::of(&db)?;
+        extensions.disable_nondeterministic(&db)?;
         parameters::install_check(&db)?;
         let inputs = Inputs::install(&db)?;
         let rules = Rules::install(&mut db)?;
@@ -120,13 +139,17 @@ impl Writer {
             rules,
             inputs,
             retained: RefCell::default(),
+            extensions,
             changed_rows,
             deadline,
             state: Cell::new(State::Idle),
             default_settings,
             has_changed_settings: Cell::new(false),
             has_changed_schema: Cell::new(false),
-            schema: Cell::new(None),
+            needs_reload: Cell::new(false),
+            needs_flush: Cell::new(false),
+            has_edited_statistics: Cell::new(false),
+            schema: RefCell::new(None),
         })
     }
 
@@ -139,11 +162,11 @@ impl Writer {
                 self.execute_unrestricted("PRAGMA temp_store = FILE")?;
             }
         }
+        self.reload_if_needed()?;
         self.begin()?;
         self.inputs.lock().start_call(time, seed);
-        // Only a statement can set these two values without unsafe code.
         if self.db.last_insert_rowid() != -1 || self.db.changes() != 1 {
-            self.control("REPLACE INTO main.jraft_header VALUES(-1, NULL)")?;
+            self.control(RESET_COUNTERS)?;
         }
         if kind == CallKind::Migration {
             self.rules.set_migration(true);
@@ -154,6 +177,7 @@ impl Writer {
 
     /// Removes what a migration has left on the connection, and a restarted member would lack.
     pub(super) fn end_migration(&self) -> Result<()> {
+        self.flush()?;
         self.set_foreign_keys(false)?;
         let drops = r#"SELECT printf('DROP %s IF EXISTS temp."%w"', type, name)
                        FROM sqlite_temp_schema WHERE type != 'index'"#;
@@ -168,17 +192,91 @@ impl Writer {
         self.db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_enforced).map(|_| ())
     }
 
+    /// Fails if the write `statement` names an [extension](extensions) that it may not use.
+    pub(super) fn check_extensions(&self, statement: &str, kind: CallKind) -> Result<()> {
+        match kind {
+            _ if self.extensions.is_empty() => Ok(()),
+            CallKind::Command => self.schema()?.forbidden.check(statement),
+            CallKind::Migration | CallKind::Conversion => {
+                self.extensions.forbidden(&self.extensions.keys()).check(statement)
+            }
+        }
+    }
+
     /// Runs the write `statement` up to its first row. SQLite makes all changes in that step.
     pub(super) fn run_write(&self, statement: &str, rows: &mut Rows<'_>) -> Result<()> {
-        if sql::changes_schema(statement) {
-            self.has_changed_schema.set(true);
-            self.schema.set(None);
+        self.flush()?;
+        let schema = if sql::changes_schema(statement) { None } else { Some(self.schema()?) };
+        self.needs_flush
+            .set(schema.as_ref().is_none_or(|schema| !schema.virtual_tables.is_empty()));
+        if schema.is_none() {
+            self.mark_schema_change();
         }
-        *self.changed_rows.lock() = ChangedRows::default();
+        let is_deletion = sql::starts_with_any_of(statement, &["delete"]);
+        let total_before_deletion = is_deletion.then(|| self.db.total_changes());
+        *self.changed_rows.lock() =
+            ChangedRows { schema, total_before_deletion, ..ChangedRows::default() };
+
         self.inputs.lock().start_write();
         let result = rows.next().map(|_| ());
         self.inputs.lock().end_write();
+        if self.changed_rows.lock().has_statistics && !sql::changes_schema(statement) {
+            self.has_edited_statistics.set(true);
+            self.mark_schema_change();
+        }
         result
+    }
+
+    /// Makes the virtual tables store the changes of the last write, and loads the statistics if it
+    /// has edited them.
+    ///
+    /// FTS5 collects changes in memory, and stores them as one segment at each savepoint or commit.
+    /// Those differ between members, but the segments must not. Each write is therefore flushed
+    /// before the next one, before a rollback, and at the end of its call.
+    pub(super) fn flush(&self) -> Result<()> {
+        if self.needs_flush.take() {
+            self.control("SAVEPOINT jraft_flush")?;
+            self.control("RELEASE jraft_flush")?;
+        }
+        // An R*Tree reads its statistics when it is first used, which differs between members.
+        if self.has_edited_statistics.take() {
+            self.execute_unrestricted(&statistics::CREATE_TABLE.join(";"))?;
+            self.reload_if_needed()?;
+        }
+        Ok(())
+    }
+
+    /// Runs the `ANALYZE` in `sql`, and returns the argument for [`Self::set_statistics`].
+    pub(super) fn analyze(&self, sql: &str) -> Result<String> {
+        self.flush()?;
+        self.mark_schema_change();
+        self.rules.analyze(&self.db, sql)?;
+        self.unrestricted(statistics::read)
+    }
+
+    pub(super) fn set_statistics(&self, json: &str) -> Result<()> {
+        self.change_internal_table(|db| statistics::replace(db, json))?;
+        self.reload_if_needed()
+    }
+
+    /// Returns the argument for [`Self::record_extensions`], unless those are already recorded.
+    pub(super) fn changed_extensions(&self) -> Result<Option<BTreeSet<String>>> {
+        let keys = self.extensions.keys();
+        Ok((keys != self.unrestricted(extensions::recorded)?).then_some(keys))
+    }
+
+    pub(super) fn record_extensions(&self, keys: &BTreeSet<String>) -> Result<()> {
+        self.change_internal_table(|db| extensions::record(db, keys))
+    }
+
+    /// Adds what the store knows about the cause of an error of the application's SQL.
+    pub(super) fn explain(&self, error: Error) -> Error {
+        if is_stale_virtual_table(&error)
+            && let Ok(schema) = self.schema()
+        {
+            return sql_error(format!("{}: {error}", schema.describe_stale_virtual_table()));
+        }
+        self.rules.explain(error)
     }
 
     /// Returns the outcome of the write that has just ended with `result`, or `None` if it has
@@ -203,7 +301,7 @@ impl Writer {
             let max = i64::MAX;
             return Err(refused(&format!("the row ID {max}, after which IDs are random")));
         }
-        self.check_derived_dates()
+        if self.has_only_deleted() { Ok(()) } else { self.check_derived_dates() }
     }
 
     /// Computes all virtual columns, as an import does. `ADD COLUMN` accepts an expression that
@@ -217,7 +315,7 @@ impl Writer {
     }
 
     /// Fails if a new column has changed the meaning of an index, which every member would later
-    /// report as corrupt. SQLite reads `"word"` as a string only while no column has that name.
+    /// report as stale. SQLite reads `"word"` as a string only while no column has that name.
     pub(super) fn check_indexes_with_quotes(&self) -> Result<()> {
         // These are the partial indexes, and those on an expression, whose column number is -2.
         let tables = r#"
@@ -226,9 +324,9 @@ impl Writer {
         let problems =
             "SELECT * FROM pragma_integrity_check(?1) WHERE integrity_check LIKE '% index %'";
         for table in self.unrestricted(|db| dump::strings(db, tables, []))? {
-            if let Some(problem) =
-                self.unrestricted(|db| dump::strings(db, problems, [table]))?.pop()
-            {
+            let mut found = self.unrestricted(|db| overfull_partial_indexes(db, Some(&table)))?;
+            found.extend(self.unrestricted(|db| dump::strings(db, problems, [table]))?);
+            if let Some(problem) = found.pop() {
                 return Err(sql_error(format!(
                     "an index no longer matches its table ({problem}); if it has a string in \
                      double quotes, create it again with single quotes"
@@ -274,8 +372,9 @@ impl Writer {
     }
 
     pub(super) fn roll_back_to(&self, savepoint: &str) -> Result<()> {
+        self.discard_flush();
         if self.has_changed_schema.get() {
-            self.schema.set(None);
+            self.mark_schema_change();
         }
         self.control(&["ROLLBACK TO ", savepoint].concat())
     }
@@ -286,6 +385,10 @@ impl Writer {
         let put = internal("REPLACE INTO jraft_header VALUES(0, ?1)");
         self.unrestricted(|db| db.prepare_cached(&put)?.execute([header]))?;
         self.control("COMMIT")
+    }
+
+    pub(super) const fn has_changed_schema(&self) -> bool {
+        self.has_changed_schema.get()
     }
 
     /// Makes everything fail until the next [`reset`](Self::reset).
@@ -313,14 +416,16 @@ impl Writer {
 
     /// Rolls the transaction back, unless it is committed, and prepares for the next one.
     pub(super) fn reset(&self) -> Result<()> {
-        self.set_deadline(None);
+        self.replace_deadline(None);
+        self.discard_flush();
         self.retained.take();
         if !self.db.is_autocommit() {
             self.control("ROLLBACK")?;
         }
         self.state.set(State::Idle);
         if self.has_changed_schema.take() {
-            self.schema.set(None);
+            self.schema.take();
+            self.needs_reload.set(true);
         }
         if self.has_changed_settings.take() {
             self.restore_settings()?;
@@ -329,9 +434,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Sets the time at which the application's statements are interrupted.
-    pub(super) fn set_deadline(&self, deadline: Option<Instant>) {
-        *self.deadline.lock() = deadline;
+    /// Sets the time at which the application's statements are interrupted, and returns the last.
+    pub(super) fn replace_deadline(&self, deadline: Option<Deadline>) -> Option<Deadline> {
+        std::mem::replace(&mut *self.deadline.lock(), deadline)
     }
 
     pub(super) fn is_past_deadline(&self) -> bool {
@@ -362,6 +467,42 @@ impl Writer {
         Ok(())
     }
 
+    /// Called before a rollback of the last write.
+    fn discard_flush(&self) {
+        self.needs_flush.set(false);
+        self.has_edited_statistics.set(false);
+    }
+
+    fn mark_schema_change(&self) {
+        self.has_changed_schema.set(true);
+        self.needs_reload.set(true);
+        self.schema.take();
+    }
+
+    /// Makes SQLite load the schema and the statistics again. It would otherwise keep those of a
+    /// dropped index or a transaction that was rolled back, unlike a member that has restarted.
+    fn reload_if_needed(&self) -> Result<()> {
+        if self.needs_reload.take() {
+            self.execute_unrestricted("PRAGMA writable_schema = RESET")?;
+        }
+        Ok(())
+    }
+
+    fn change_internal_table(&self, change: impl FnOnce(&Connection) -> Result<()>) -> Result<()> {
+        self.flush()?;
+        self.mark_schema_change();
+        self.unrestricted(change)?;
+        self.control(RESET_COUNTERS)
+    }
+
+    /// Returns whether the last write was a `DELETE` whose triggers and foreign keys stored no row.
+    /// The update hook does not see a table without row IDs, but `total_changes()` counts it.
+    fn has_only_deleted(&self) -> bool {
+        let rows = self.changed_rows.lock();
+        let Some(total_before) = rows.total_before_deletion else { return false };
+        [self.db.changes(), rows.deleted_count].contains(&(self.db.total_changes() - total_before))
+    }
+
     fn restore_settings(&self) -> Result<()> {
         self.rules.set_migration(false);
         // A command must not find the statements that were authorized for the migration.
@@ -387,37 +528,33 @@ impl Writer {
         )))
     }
 
-    fn schema(&self) -> Result<Schema> {
-        if let Some(schema) = self.schema.get() {
-            return Ok(schema);
+    fn schema(&self) -> Result<Arc<Schema>> {
+        if let Some(schema) = &*self.schema.borrow() {
+            return Ok(Arc::clone(schema));
         }
-        let mut schema = Schema::default();
-        for kind in ["table", "index"] {
-            for definition in self.unrestricted(|db| dump::definitions(db, kind))? {
-                schema.has_deferred_keys |= sql::has_keyword(&definition, "deferred");
-                for name in sql::derived_value_functions(&definition) {
-                    schema.derived_dates.insert(name);
-                }
-            }
-        }
-        self.schema.set(Some(schema));
+        let schema = Arc::new(self.unrestricted(|db| Schema::read(db, &self.extensions))?);
+        self.schema.replace(Some(Arc::clone(&schema)));
         Ok(schema)
     }
 }
 
 impl ChangedRows {
     fn add(&mut self, action: Action, table: &str, row_id: i64) {
-        // The row IDs in SQLite's own tables can differ after an import.
-        if !table.starts_with("sqlite_") {
+        // The row IDs in SQLite's own tables can differ after an import, and those in the index of
+        // a virtual table between versions of SQLite.
+        let is_index = self.schema.as_ref().is_some_and(|schema| schema.is_index_table(table));
+        if !table.starts_with("sqlite_") && !is_index {
             let row_hash = mix(mix(row_id.cast_unsigned()) ^ action as u64);
             self.hash = self.hash.wrapping_add(row_hash);
         }
         self.has_max_row_id |= row_id == i64::MAX && action != Action::SQLITE_DELETE;
+        self.has_statistics |= table == "sqlite_stat1";
+        self.deleted_count += u64::from(action == Action::SQLITE_DELETE);
     }
 }
 
 pub(super) fn has_internal_tables(db: &Connection) -> Result<bool> {
-    db.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'jraft_header'")?.exists([])
+    dump::has_table(db, "jraft_header")
 }
 
 pub(super) fn create_internal_tables(db: &Connection) -> Result<()> {
@@ -425,6 +562,6 @@ pub(super) fn create_internal_tables(db: &Connection) -> Result<()> {
 }
 
 /// Reads the clock only if there is a deadline.
-fn is_past(deadline: &Mutex<Option<Instant>>) -> bool {
-    deadline.lock().is_some_and(|deadline| Instant::now() >= deadline)
+fn is_past(deadline: &Mutex<Option<Deadline>>) -> bool {
+    deadline.lock().as_mut().is_some_and(Deadline::is_past)
 }

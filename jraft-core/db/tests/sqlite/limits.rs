@@ -31,15 +31,19 @@ fn refuses_statements_that_could_differ_between_members() {
     member.store.maintain().unwrap();
     for (reason, statements) in [
         ("total_changes()", "SELECT total_changes()"),
-        ("time zone", "SELECT datetime('now', 'localtime'); SELECT time('12:00', 'utc')"),
+        ("time zone", "INSERT INTO t VALUES(datetime('now', 'localtime'))"),
+        ("time zone", "INSERT INTO t VALUES(time('12:00', 'utc'))"),
+        ("3.51", "INSERT INTO t VALUES(json_array_insert('[]', '$[0]', 1))"),
+        ("fts5_source_id()", "INSERT INTO t VALUES(fts5_source_id())"),
         ("ATTACH", "ATTACH ':memory:' AS other"),
         ("transaction", "BEGIN IMMEDIATE; /* jraft */COMMIT; END; ROLLBACK; RELEASE jraft_call"),
         ("PRAGMA", "PRAGMA synchronous = OFF; PRAGMA user_version = 2; PRAGMA page_count"),
         ("PRAGMA", "PRAGMA foreign_keys = OFF; EXPLAIN PRAGMA defer_foreign_keys = ON"),
         ("temporary", "CREATE TEMP TABLE u(a); CREATE TABLE temp.u(a)"),
-        ("virtual", "CREATE VIRTUAL TABLE u USING fts5(a)"),
+        ("use fts5", "CREATE VIRTUAL TABLE u USING fts4(a); CREATE VIRTUAL TABLE u USING dbstat"),
+        ("internal", "INSERT INTO t SELECT * FROM pragma_data_version"),
+        ("internal", "CREATE TABLE jraft_extensions(key)"),
         ("internal", "SELECT count(*) FROM JRAFT_HEADER; DROP TABLE jraft_header"),
-        ("ANALYZE", "ANALYZE"),
         ("VACUUM", "VACUUM"),
         ("row ID", "INSERT INTO t(rowid) VALUES(9223372036854775807)"),
     ] {
@@ -65,6 +69,40 @@ fn current_time_cannot_enter_index_or_generated_column() {
 }
 
 #[test]
+fn deletion_may_use_current_time_and_query_local_time() {
+    let member = Member::with_schema(
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, at); CREATE INDEX days ON t(date(at));
+         CREATE TABLE child(id REFERENCES t ON DELETE CASCADE);
+         CREATE TABLE u(at PRIMARY KEY) WITHOUT ROWID;
+         INSERT INTO t VALUES(1, '2029-01-01'), (2, '2029-12-31'); INSERT INTO child VALUES(1);
+         INSERT INTO u SELECT at FROM t",
+    );
+    for table in ["t", "u"] {
+        let delete = format!("DELETE FROM {table} WHERE date(at) < date('now', '-30 days')");
+        member.execute(&delete).unwrap();
+        assert_eq!(member.text(&format!("SELECT group_concat(at) FROM {table}")), "2029-12-31");
+    }
+    assert_eq!(member.execute("SELECT datetime('now', 'localtime')"), Ok(Vec::new()));
+
+    let trigger =
+        "CREATE TRIGGER keep AFTER DELETE ON u BEGIN INSERT INTO t(at) VALUES('now'); END";
+    member.migrate(trigger).unwrap();
+    assert_contains(member.execute("DELETE FROM u").unwrap_err(), "CURRENT_TIMESTAMP");
+}
+
+#[test]
+fn unknown_table_or_column_suggests_a_new_migration() {
+    let member = Member::with_schema("CREATE TABLE t(a)");
+    for sql in ["DELETE FROM u", "SELECT b FROM t", "INSERT INTO t(b) VALUES(1)"] {
+        assert_contains(member.execute(sql).unwrap_err(), "raise `VERSION`");
+        assert_contains(
+            member.store.view().unwrap().prepare(sql).err().unwrap(),
+            "raise `VERSION`",
+        );
+    }
+}
+
+#[test]
 fn endless_statement_fails_at_time_limit() {
     let member = Member::with_schema("CREATE TABLE t(a)");
     let mut call = command();
@@ -83,7 +121,7 @@ fn endless_statement_fails_at_time_limit() {
 fn write_that_cannot_be_interrupted_fails_after_time_limit() {
     const TIMEOUT: Duration = Duration::from_millis(100);
     let member = Member::prepared(|db| {
-        db.create_scalar_function("slow", 0, FunctionFlags::SQLITE_UTF8, |_| {
+        db.create_scalar_function("slow", 0, FunctionFlags::SQLITE_DETERMINISTIC, |_| {
             std::thread::sleep(TIMEOUT);
             Ok(0)
         })
@@ -175,7 +213,7 @@ fn leaked_write_aborts_transaction() {
 #[test]
 fn fault_is_reported_even_if_application_ignores_it() {
     let member = Member::prepared(|db| {
-        db.create_scalar_function("fault", 1, FunctionFlags::SQLITE_UTF8, |call| {
+        db.create_scalar_function("fault", 1, FunctionFlags::SQLITE_DETERMINISTIC, |call| {
             rusqlite::Result::<i64>::Err(failure(call.get(0)?))
         })
     });

@@ -91,7 +91,7 @@ fn failed_migration_says_why_and_changes_nothing() {
         ),
         ("PRAGMA", "PRAGMA writable_schema = ON"),
         ("AUTOINCREMENT", "CREATE TEMP TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT)"),
-        ("virtual", "CREATE VIRTUAL TABLE t USING fts5(a)"),
+        ("virtual", "CREATE VIRTUAL TABLE t USING fts4(a)"),
     ] {
         assert_contains(member.migrate(script).expect_err(script), reason);
         assert!(member.export() == before, "{script}");

@@ -1,16 +1,24 @@
 //! The store on SQLite.
 
+#[path = "../../src/sqlite/bindable.rs"]
+mod bindable;
+mod equality;
 mod exports;
+mod extensions;
 mod limits;
 mod migrations;
 mod parameters;
 mod reads;
 mod replay;
+mod stale_indexes;
+mod statistics;
+mod virtual_tables;
 
 use std::path::PathBuf;
 
 use jraft_core::store::{Call, CallKind, Location, Recording, Store};
 use jraft_core::{ApplyError, GroupTime};
+use jraft_db::sqlite::rusqlite::functions::FunctionFlags;
 use jraft_db::sqlite::rusqlite::{self, Connection};
 use jraft_db::sqlite::{Sqlite, Transaction};
 use tempfile::TempDir;
@@ -35,6 +43,16 @@ impl Member {
         prepare: impl Fn(&Connection) -> rusqlite::Result<()> + Send + Sync + 'static,
     ) -> Self {
         let dir = tempfile::tempdir().unwrap();
+        Self { store: Sqlite::open_with(&location(&dir), prepare).unwrap(), dir }
+    }
+
+    /// Restarts the member, as a release whose connections `prepare` prepares.
+    fn restart(
+        self,
+        prepare: impl Fn(&Connection) -> rusqlite::Result<()> + Send + Sync + 'static,
+    ) -> Self {
+        let Self { store, dir } = self;
+        drop(store);
         Self { store: Sqlite::open_with(&location(&dir), prepare).unwrap(), dir }
     }
 
@@ -108,6 +126,15 @@ impl Member {
     }
 }
 
+/// Returns a `prepare` that adds the deterministic function `name`, which is `function`.
+fn with_function(
+    name: &'static str,
+    function: fn(i64) -> i64,
+) -> impl Fn(&Connection) -> rusqlite::Result<()> + Send + Sync + Copy {
+    let flags = FunctionFlags::SQLITE_DETERMINISTIC;
+    move |db| db.create_scalar_function(name, 1, flags, move |call| Ok(function(call.get(0)?)))
+}
+
 fn location(dir: &TempDir) -> Location {
     Location::new(dir.path(), "g".parse().unwrap())
 }
@@ -128,7 +155,7 @@ fn writes(recording: Recording) -> Result<Vec<u8>, String> {
     match recording {
         Recording::Writes(writes) => Ok(writes),
         Recording::Failed(error) => Err(format!("failed: {error}")),
-        Recording::Aborted(error) => Err(format!("aborted: {error}")),
+        Recording::Aborted(error) | Recording::Paused(error) => Err(format!("aborted: {error}")),
     }
 }
 

@@ -80,9 +80,13 @@ fn read_that_keeps_log_large_is_interrupted_but_export_is_not() {
     drop(Sqlite::start_read(&new_read));
     member.store.maintain().unwrap();
     assert_eq!([&old_read, &new_read, &export].map(is_usable), [false, true, true]);
+    assert!(member.store.problems().is_empty());
+    member.store.maintain().unwrap();
+    assert_contains(member.store.problems().concat(), "its closure has not returned");
 
     drop([old_read, new_read, export]);
     member.store.maintain().unwrap();
+    assert!(member.store.problems().is_empty());
     assert!(member.wal_bytes() < 1 << 20);
 }
 
@@ -98,12 +102,19 @@ fn corruption_that_read_ignores_fails_maintenance() {
 }
 
 #[test]
-fn verify_finds_changed_bit_in_index() {
+fn verify_reports_changed_bit_in_index() {
     let member = damaged(|bytes| {
         let position = bytes.windows(11).rposition(|text| text == b"row 777 end").unwrap();
         bytes[position + 10] ^= 1;
     });
     assert_eq!(member.text("SELECT a FROM t NOT INDEXED WHERE rowid = 777"), "row 777 end");
+    Sqlite::verify(&member.store.view().unwrap()).unwrap();
+    assert_contains(member.store.problems().concat(), "the index i does not match its table");
+}
+
+#[test]
+fn verify_fails_on_malformed_page() {
+    let member = damaged(|bytes| bytes.rchunks_mut(4096).next().unwrap().fill(0xff));
     let error = Sqlite::verify(&member.store.view().unwrap()).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::InvalidData);
     member.store.maintain().unwrap_err();

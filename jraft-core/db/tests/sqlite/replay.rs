@@ -11,6 +11,7 @@ use jraft_db::sqlite::Transaction;
 use jraft_db::sqlite::rusqlite::types::ValueRef;
 use jraft_db::sqlite::rusqlite::{self, named_params, params_from_iter};
 
+use super::bindable::bindable;
 use super::{Member, call, command, writes};
 use crate::support::assert_contains;
 
@@ -57,7 +58,7 @@ fn parameters_are_exact() {
     let insert = |db: &Transaction| -> Result<(), ApplyError> {
         let mut statement = db.prepare("INSERT INTO t VALUES(?2, ?1)")?;
         statement.execute((0.1 + 0.2, i64::MIN))?;
-        statement.execute((ValueRef::Text(b"\xff\0a"), ValueRef::Blob(b"")))?;
+        statement.execute([ValueRef::Text(b"\xff\0a"), ValueRef::Blob(b"")].map(bindable))?;
         statement.execute([1]).unwrap_err();
         db.execute("INSERT INTO t VALUES(:a, @b || :a)", named_params! {"@b": "x", ":a": "y"})?;
         db.execute(&many, params_from_iter(1..=2500))?;

@@ -1,16 +1,15 @@
 //! A write with parameters does what it does on plain SQLite, or fails.
 
-use std::cell::Cell;
-use std::ffi::c_void;
 use std::rc::Rc;
 
 use jraft_core::store::{CallKind, Store};
 use jraft_db::sqlite::rusqlite::blob::ZeroBlob;
-use jraft_db::sqlite::rusqlite::types::{Assign, Null, Value, ValueRef};
+use jraft_db::sqlite::rusqlite::types::{Null, Value, ValueRef};
 use jraft_db::sqlite::rusqlite::vtab::array::{self, Array};
 use jraft_db::sqlite::rusqlite::{Connection, Result, ToSql, named_params, params_from_iter};
 use jraft_db::sqlite::{Sqlite, Transaction};
 
+use super::bindable::bindable;
 use super::{Member, call, command, location};
 use crate::support::assert_contains;
 
@@ -28,6 +27,8 @@ macro_rules! assert_like_plain_sqlite {
         compare(|$db| $body, |$db| $body)
     };
 }
+
+mod newest_rusqlite;
 
 /// Asserts that plain SQLite, the leader and a follower have the same rows afterwards.
 #[track_caller]
@@ -77,15 +78,6 @@ fn insert_many() -> String {
     format!("INSERT INTO t(untyped) VALUES{}", ["(?)"; MANY].join(","))
 }
 
-/// A parameter whose conversion runs a closure.
-struct Computed<F>(F);
-
-impl<F: Fn(Assign<'_>) -> Result<()>> ToSql for Computed<F> {
-    fn to_sql(&self, target: Assign<'_>) -> Result<()> {
-        self.0(target)
-    }
-}
-
 #[test]
 fn values_are_stored_as_on_plain_sqlite() {
     let values: &[&dyn ToSql] = &[
@@ -106,8 +98,7 @@ fn values_are_stored_as_on_plain_sqlite() {
         &"\0",
         &"a\0b",
         &"\u{feff}after a byte order mark",
-        &c"from C",
-        &ValueRef::Text(b"\xff\xfe\xed\xa0\x80\xc3"),
+        &bindable(ValueRef::Text(b"\xff\xfe\xed\xa0\x80\xc3")),
         b"",
         b"\0\xff",
         &ZeroBlob(0),
@@ -126,7 +117,7 @@ fn parameters_are_numbered_as_on_plain_sqlite() {
     assert_like_plain_sqlite!(|db| {
         db.execute("INSERT INTO t VALUES(?3, ?, ?1, ?03)", [1, 2, 3, 4])?;
         db.execute("INSERT INTO t VALUES(:a, ?1, ?, ?2)", [1, 2])?;
-        db.execute("INSERT INTO t VALUES(?2, :a, ?1, :a)", &[("?1", 1), (":a", 2), ("?2", 3)])?;
+        db.execute("INSERT INTO t VALUES(?2, :a, ?1, :a)", &[("?1", &1), (":a", &2), ("?2", &3)])?;
         db.execute("INSERT INTO t VALUES(?, ?, ?, ?)", &[(4, "last"), (1, "first")])?;
         let names = named_params! {"$a::b(c)": 1, "@a": 2, ":A": 3, ":a": 4};
         db.execute("INSERT INTO t VALUES(:a, :A, @a, $a::b(c))", names)
@@ -138,55 +129,41 @@ fn omitted_parameter_keeps_its_value_only_until_statement_is_dropped() {
     let insert = "INSERT INTO t(untyped, as_text) VALUES(:a, :b)";
     assert_like_plain_sqlite!(|db| {
         let mut statement = db.prepare_cached(insert)?;
-        statement.execute(&[(":a", 1)])?;
-        statement.execute(&[(":b", 2)])?;
-        db.execute(insert, &[(":a", 3)])?;
+        statement.execute(&[(":a", &1)])?;
+        statement.execute(&[(":b", &2)])?;
+        db.execute(insert, &[(":a", &3)])?;
         // Both calls bind the first parameter before they fail.
         statement.execute([4]).unwrap_err();
-        statement.execute(&[(":b", 5)])?;
-        statement.execute(&[(":a", 6), (":unknown", 7)]).unwrap_err();
-        statement.execute(&[(":b", 8)])?;
+        statement.execute(&[(":b", &5)])?;
+        statement.execute(&[(":a", &6), (":unknown", &7)]).unwrap_err();
+        statement.execute(&[(":b", &8)])?;
         drop(statement);
-        db.prepare_cached(insert)?.execute(&[(":b", 9)])
-    });
-}
-
-#[test]
-fn conversion_runs_once_and_may_write_or_fail() {
-    assert_like_plain_sqlite!(|db| {
-        let calls = Cell::new(0);
-        let counted = Computed(|target: Assign<'_>| {
-            calls.set(calls.get() + 1);
-            db.execute(INSERT, ["from the conversion"])?;
-            target.assign_int(calls.get())
-        });
-        db.execute(INSERT, [&counted])?;
-        db.execute(INSERT, [Computed(|_: Assign<'_>| db.execute_batch("invalid"))]).unwrap_err();
-        db.execute(INSERT, [Computed(|_: Assign<'_>| Ok(()))])?;
-        db.execute(INSERT, [&counted])
+        db.prepare_cached(insert)?.execute(&[(":b", &9)])
     });
 }
 
 #[test]
 fn write_with_pointer_fails_its_call() {
-    type Write<'a> = &'a dyn Fn(&Transaction) -> Result<()>;
     let returning = format!("{DELETE} RETURNING untyped");
-    let raw_pointer = (std::ptr::null_mut::<c_void>(), c"");
-    let writes: &[Write<'_>] = &[
+    assert_pointers_fail_their_calls(&[
         &|db| db.execute(DELETE, [one_to_three()]).map(drop),
         &|db| db.query_row(&returning, (one_to_three(),), |_| Ok(())),
         &|db| db.prepare_cached(DELETE)?.execute(params_from_iter([one_to_three()])).map(drop),
         &|db| db.prepare(&returning)?.query([one_to_three()]).map(drop),
         &|db| db.prepare(&returning)?.query_map([one_to_three()], |_| Ok(())).map(drop),
         &|db| db.prepare(&returning)?.exists([one_to_three()]).map(drop),
-        &|db| db.prepare(INSERT)?.insert([(Box::new(1), c"another type")]).map(drop),
-        &|db| db.savepoint(|| db.execute(INSERT, named_params! {"?1": raw_pointer})).map(drop),
+        &|db| db.savepoint(|| db.execute(INSERT, named_params! {"?1": one_to_three()})).map(drop),
         &|db| db.execute("CREATE TABLE u AS SELECT * FROM rarray(?)", [one_to_three()]).map(drop),
         &|db| {
-            let values = (1..=MANY).map(|number| (number == MANY).then_some(raw_pointer));
+            let values = (1..=MANY).map(|number| (number == MANY).then(one_to_three));
             db.execute(&insert_many(), params_from_iter(values)).map(drop)
         },
-    ];
+    ]);
+}
+
+type Write<'a> = &'a dyn Fn(&Transaction) -> Result<()>;
+
+fn assert_pointers_fail_their_calls(writes: &[Write<'_>]) {
     let member = member();
     let before = member.export();
     for kind in [CallKind::Command, CallKind::Migration, CallKind::Conversion] {

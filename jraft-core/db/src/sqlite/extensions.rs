@@ -1,0 +1,213 @@
+//! Limits the writes to the application's SQL functions and collations that all members have, and
+//! that give the same result on each.
+//!
+//! An *extension* is a function, a collation or a table-valued function that `prepare` adds. A
+//! migration runs only once all members have the new release, so it records the deterministic ones
+//! in the table `jraft_extensions`. Any other write may use only those that are recorded.
+//!
+//! The check reads the text of a write, because SQLite's authorizer sees neither collations nor the
+//! functions in a default value. That also covers the schema, whose text was once a write.
+
+use std::collections::BTreeSet;
+
+use rusqlite::functions::FunctionFlags;
+use rusqlite::types::Value;
+use rusqlite::{Connection, Result};
+
+use super::dump;
+use super::rules::refused;
+use super::sql::{self, Reference};
+
+/// The number of arguments of a function that takes any number.
+const VARIADIC: i32 = -1;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Extension {
+    /// In lower case.
+    name: String,
+    kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Function { arguments: i32, is_deterministic: bool },
+    Collation,
+    Module,
+}
+
+impl Extension {
+    /// Returns its text in `jraft_extensions`.
+    fn key(&self) -> String {
+        match self.kind {
+            Kind::Function { arguments, .. } => format!("function {}/{arguments}", self.name),
+            Kind::Collation => format!("collation {}", self.name),
+            Kind::Module => format!("module {}", self.name),
+        }
+    }
+
+    const fn is_deterministic(&self) -> bool {
+        !matches!(self.kind, Kind::Function { is_deterministic: false, .. })
+    }
+
+    /// Explains why a write may not use it.
+    fn refusal(&self) -> rusqlite::Error {
+        let name = &self.name;
+        if !self.is_deterministic() {
+            return refused(&format!(
+                "{name}(), which is not registered with SQLITE_DETERMINISTIC; compute the value in \
+                 Rust, and pass it as a parameter"
+            ));
+        }
+        let subject = match self.kind {
+            Kind::Collation => format!("the collation {name}"),
+            Kind::Function { .. } | Kind::Module => format!("{name}()"),
+        };
+        refused(&format!(
+            "{subject} in a write, because it is newer than the last migration, so other members \
+             may lack it; raise `VERSION`, and use it once the group has reached that version"
+        ))
+    }
+}
+
+/// The extensions of one connection.
+#[derive(Debug)]
+pub(super) struct Extensions(Vec<Extension>);
+
+impl Extensions {
+    /// Lists what `db` has beyond an unprepared connection.
+    pub(super) fn of(db: &Connection) -> Result<Self> {
+        let built_in = list(&Connection::open_in_memory()?)?;
+        Ok(Self(list(db)?.difference(&built_in).cloned().collect()))
+    }
+
+    /// Makes the functions that are not deterministic fail on `db`. A schema can call one that was
+    /// deterministic or unknown when the schema was written.
+    pub(super) fn disable_nondeterministic(&self, db: &Connection) -> Result<()> {
+        for extension in &self.0 {
+            if let Kind::Function { arguments, is_deterministic: false } = extension.kind {
+                let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
+                let owned = extension.clone();
+                let name = extension.name.as_str();
+                db.create_scalar_function(name, arguments, flags, move |_| -> Result<Value> {
+                    Err(owned.refusal())
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the keys that a migration records.
+    pub(super) fn keys(&self) -> BTreeSet<String> {
+        self.0.iter().filter(|extension| extension.is_deterministic()).map(Extension::key).collect()
+    }
+
+    /// Returns the extensions that a write may not use, given the `recorded` keys.
+    pub(super) fn forbidden(&self, recorded: &BTreeSet<String>) -> Forbidden {
+        let is_allowed = |extension: &Extension| {
+            extension.is_deterministic() && recorded.contains(&extension.key())
+        };
+        if self.0.iter().all(is_allowed) {
+            return Forbidden::default();
+        }
+        Forbidden(
+            self.0.iter().map(|extension| (extension.clone(), is_allowed(extension))).collect(),
+        )
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// All extensions, each with whether a write may use it. Empty if it may use all.
+#[derive(Debug, Default)]
+pub(super) struct Forbidden(Vec<(Extension, bool)>);
+
+impl Forbidden {
+    /// Fails if the write `statement` names a forbidden extension.
+    pub(super) fn check(&self, statement: &str) -> Result<()> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        for reference in sql::references(statement) {
+            if let Some((extension, false)) = self.resolve(reference) {
+                return Err(extension.refusal());
+            }
+        }
+        Ok(())
+    }
+
+    /// Like SQLite, prefers a function with the exact number of arguments to a variadic one.
+    fn resolve(&self, reference: Reference<'_>) -> Option<&(Extension, bool)> {
+        let find = |name: &str, is_kind: &dyn Fn(Kind) -> bool| {
+            let mut all = self.0.iter();
+            all.find(|(known, _)| known.name.eq_ignore_ascii_case(name) && is_kind(known.kind))
+        };
+        let function = |name, count| {
+            find(
+                name,
+                &|kind| matches!(kind, Kind::Function { arguments, .. } if arguments == count),
+            )
+        };
+        let module = |name| find(name, &|kind| kind == Kind::Module);
+        match reference {
+            Reference::Collation(name) => find(name, &|kind| kind == Kind::Collation),
+            Reference::Table(name) => module(name),
+            Reference::Call { name, arguments } => function(name, arguments)
+                .or_else(|| function(name, VARIADIC))
+                .or_else(|| module(name)),
+        }
+    }
+}
+
+/// Returns the keys in `jraft_extensions`, which exists only if there are any.
+pub(super) fn recorded(db: &Connection) -> Result<BTreeSet<String>> {
+    if !dump::has_table(db, "jraft_extensions")? {
+        return Ok(BTreeSet::new());
+    }
+    Ok(dump::strings(db, "SELECT key FROM main.jraft_extensions", [])?.into_iter().collect())
+}
+
+/// Replaces the keys in `jraft_extensions`.
+pub(super) fn record(db: &Connection, keys: &BTreeSet<String>) -> Result<()> {
+    db.execute_batch("DROP TABLE IF EXISTS main.jraft_extensions")?;
+    if !keys.is_empty() {
+        db.execute_batch(CREATE_TABLE)?;
+    }
+    for key in keys {
+        db.execute(INSERT_KEY, [key])?;
+    }
+    Ok(())
+}
+
+pub(super) const CREATE_TABLE: &str =
+    "CREATE TABLE main.jraft_extensions(key TEXT PRIMARY KEY) WITHOUT ROWID";
+pub(super) const INSERT_KEY: &str = "INSERT INTO main.jraft_extensions VALUES(?1)";
+
+fn list(db: &Connection) -> Result<BTreeSet<Extension>> {
+    let mut extensions = BTreeSet::new();
+    let mut add = |name: String, kind| {
+        extensions.insert(Extension { name: name.to_ascii_lowercase(), kind });
+    };
+    db.pragma_query(None, "function_list", |row| {
+        if !row.get::<_, bool>("builtin")? {
+            let flags = FunctionFlags::from_bits_retain(row.get("flags")?);
+            let is_deterministic = flags.contains(FunctionFlags::SQLITE_DETERMINISTIC);
+            add(row.get("name")?, Kind::Function { arguments: row.get("narg")?, is_deterministic });
+        }
+        Ok(())
+    })?;
+    db.pragma_query(None, "collation_list", |row| {
+        add(row.get("name")?, Kind::Collation);
+        Ok(())
+    })?;
+    db.pragma_query(None, "module_list", |row| {
+        let name: String = row.get("name")?;
+        // SQLite adds these modules when they are first used.
+        if !name.starts_with("pragma_") && !name.starts_with("json") {
+            add(name, Kind::Module);
+        }
+        Ok(())
+    })?;
+    Ok(extensions)
+}

@@ -1,0 +1,103 @@
+//! Runs the scripts of `jraft-admin sql`.
+
+use jraft_core::ApplyError;
+use jraft_core::admin::{SqlResult, SqlValue};
+use rusqlite::Row;
+use rusqlite::types::ValueRef;
+
+use super::recorder::TIMEOUT_HINT;
+use super::rules::MIGRATION_HINT;
+use super::sql::{self, Directive};
+use super::{Transaction, View};
+
+/// A value is copied only up to this length, which already exceeds the limit of any result.
+const MAX_VALUE_BYTES: usize = 2 << 20;
+
+pub(super) fn query(view: &View, script: &str, result: &mut SqlResult) -> Result<(), ApplyError> {
+    const WRITES: &str = "it writes, which needs `--write`";
+    for_each_statement(script, |text| {
+        if sql::starts_with_any_of(text, &["analyze"]) {
+            return Err(WRITES.into());
+        }
+        let mut statement = view.prepare(text)?;
+        if !statement.readonly() && statement.is_explain() == 0 {
+            return Err(WRITES.into());
+        }
+        result.add_table(statement.column_names().into_iter().map(str::to_owned).collect())?;
+        let mut rows = statement.query([])?;
+        while let Some(row) = rows.next()? {
+            add_row(row, result)?;
+        }
+        Ok(())
+    })
+}
+
+pub(super) fn write(
+    db: &Transaction,
+    script: &str,
+    result: &mut SqlResult,
+) -> Result<(), ApplyError> {
+    for_each_statement(script, |text| {
+        let mut statement = db.prepare(text)?;
+        let columns = statement.column_names();
+        if !columns.is_empty() {
+            result.add_table(columns)?;
+        }
+        let changes_rows = statement.changes_rows();
+        let mut rows = statement.query([])?;
+        while let Some(row) = rows.next()? {
+            add_row(row, result)?;
+        }
+        drop(rows);
+        if changes_rows {
+            result.changes += db.changes();
+        }
+        Ok(())
+    })
+}
+
+/// Calls `run` for each statement, and adds its number and text to an error.
+fn for_each_statement(
+    mut script: &str,
+    mut run: impl FnMut(&str) -> Result<(), ApplyError>,
+) -> Result<(), ApplyError> {
+    for number in 1_usize.. {
+        let (text, rest) = sql::split_first(script);
+        if text.is_empty() {
+            break;
+        }
+        script = rest;
+        let result = match Directive::parse(text) {
+            // The whole script is one transaction anyway.
+            Some(Directive::Begin | Directive::Commit) => Ok(()),
+            Some(Directive::Rollback) => Err("it undoes the whole script".into()),
+            _ => run(text),
+        };
+        result.map_err(|error| {
+            // These hints are for the developer of the application.
+            let reason = error.to_string().replace(MIGRATION_HINT, "");
+            let reason = reason.replace(TIMEOUT_HINT, " (`--time-limit`)");
+            format!("statement {number}, `{:.200}`: {reason}", text.trim_end())
+        })?;
+    }
+    Ok(())
+}
+
+fn add_row(row: &Row<'_>, result: &mut SqlResult) -> Result<(), ApplyError> {
+    let statement: &rusqlite::Statement<'_> = row.as_ref();
+    let columns = 0..statement.column_count();
+    result.add_row(columns.map(|column| convert(row.get_ref_unwrap(column))))
+}
+
+fn convert(value: ValueRef<'_>) -> SqlValue {
+    let limit = |bytes: &[u8]| bytes[..bytes.len().min(MAX_VALUE_BYTES)].to_vec();
+    match value {
+        ValueRef::Null => SqlValue::Null,
+        ValueRef::Integer(number) => SqlValue::Integer(number),
+        ValueRef::Real(number) => SqlValue::Real(number),
+        ValueRef::Text(bytes) => {
+            SqlValue::Text(String::from_utf8_lossy(&limit(bytes)).into_owned())
+        }
+        ValueRef::Blob(bytes) => SqlValue::Blob(limit(bytes)),
+    }
+}

@@ -1,0 +1,267 @@
+//! What an operator sees of a group on SQLite, and repairs with SQL.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use jraft_core::admin::{CliService, SqlResult, SqlValue};
+use jraft_core::internal::CliServiceExt;
+use jraft_core::internal::health::{GroupHealth, Inventory};
+use jraft_core::memory::Network;
+use jraft_core::store::Location;
+use jraft_core::{ApplyContext, ApplyError, Configuration, Error, GroupId, RaftError};
+use jraft_core::{RaftGroupBuilder, RaftGroupService, Rejection, StoredApp, block_on};
+use jraft_db::sqlite::rusqlite::functions::FunctionFlags;
+use jraft_db::sqlite::{Sqlite, Transaction, rusqlite};
+use tempfile::TempDir;
+
+use crate::groups::{Service, runtime};
+use crate::notes::Cluster;
+use crate::support::{assert_contains, wait_until};
+
+const MEMBERS: [&str; 3] = ["a:1", "b:1", "c:1"];
+const TIME_LIMIT: Duration = Duration::from_secs(60);
+
+/// An application whose commands are SQL. Its function `bucket` divides by `divisor`.
+struct Prices<const VERSION: u32> {
+    divisor: i64,
+}
+
+impl<const V: u32> StoredApp for Prices<V> {
+    type Store = Sqlite;
+    type Command = String;
+    type Reply = ();
+    const VERSION: u32 = V;
+
+    fn open(&self, location: &Location) -> io::Result<Sqlite> {
+        let divisor = self.divisor;
+        Sqlite::open_with(location, move |db| {
+            let flags = FunctionFlags::SQLITE_DETERMINISTIC;
+            db.create_scalar_function("bucket", 1, flags, move |call| {
+                Ok(call.get::<i64>(0)? / divisor)
+            })
+        })
+    }
+
+    fn migrate(&self, db: &Transaction, version: u32) -> Result<(), ApplyError> {
+        Ok(db.execute_batch(match version {
+            1 => "CREATE TABLE prices(id INTEGER PRIMARY KEY, cents INT NOT NULL)",
+            _ => "CREATE UNIQUE INDEX by_cents ON prices(cents)",
+        })?)
+    }
+
+    fn apply(&self, db: &Transaction, _: &ApplyContext, sql: String) -> Result<(), ApplyError> {
+        Ok(db.execute_batch(&sql)?)
+    }
+}
+
+/// Three members with version `V`, and their operator.
+struct Group<const V: u32> {
+    members: BTreeMap<&'static str, Service<Prices<V>>>,
+    network: Network,
+    cli: CliService,
+    dir: TempDir,
+}
+
+fn name() -> GroupId {
+    "g".parse().unwrap()
+}
+
+fn conf() -> Configuration {
+    MEMBERS.join(",").parse().unwrap()
+}
+
+impl Group<1> {
+    fn new() -> Self {
+        let network = Network::new();
+        let cli = CliService::new(&runtime(&network, /* is_low_on_space */ false));
+        let dir = tempfile::tempdir().unwrap();
+        Self { members: BTreeMap::new(), network, cli, dir }.restart_all(/* divisor */ 10)
+    }
+}
+
+impl<const V: u32> Group<V> {
+    fn builder(&self, address: &str) -> RaftGroupBuilder {
+        let builder = RaftGroupService::builder("g", address).initial_conf(conf());
+        let builder = builder.data_dir(self.dir.path().join(address));
+        let builder = builder.configure(|options| options.request_timeout_ms = 60_000);
+        builder.runtime(&runtime(&self.network, /* is_low_on_space */ false))
+    }
+
+    fn restart(&mut self, address: &'static str, divisor: i64) {
+        self.members.remove(address);
+        self.members.insert(address, Service::start(self.builder(address), Prices { divisor }));
+    }
+
+    fn restart_all<const NEXT: u32>(self, divisor: i64) -> Group<NEXT> {
+        let Self { members, network, cli, dir } = self;
+        drop(members);
+        let mut group = Group { members: BTreeMap::new(), network, cli, dir };
+        MEMBERS.into_iter().for_each(|address| group.restart(address, divisor));
+        group
+    }
+
+    fn make_leader(&self, address: &str) {
+        wait_until(|| {
+            drop(block_on(self.cli.transfer_leader(
+                &name(),
+                &conf(),
+                Some(&address.parse().unwrap()),
+            )));
+            self.members[address].node().is_leader()
+        });
+    }
+
+    fn query(&self, script: &str) -> Result<SqlResult, Rejection> {
+        block_on(self.cli.query_sql(&name(), &conf(), script, TIME_LIMIT))
+    }
+
+    fn write(&self, script: &str) -> Result<SqlResult, Error> {
+        block_on(self.cli.write_sql(&name(), &conf(), script, TIME_LIMIT))
+    }
+
+    fn value(&self, query: &str) -> SqlValue {
+        self.query(query).unwrap().tables[0].rows[0][0].clone()
+    }
+
+    fn has_equal_hashes(&self) -> bool {
+        block_on(self.cli.check_hash(&name(), &conf())).is_ok_and(|check| check.is_consistent())
+    }
+
+    fn health(&self) -> GroupHealth {
+        let inventory = Inventory::new(Some(name()));
+        let inventory = block_on(self.cli.discover(inventory, conf().peers(), TIME_LIMIT));
+        GroupHealth::new(&inventory, &inventory.groups[&name()])
+    }
+
+    fn has_problem(&self, part: &str) -> bool {
+        self.health().problems.iter().any(|problem| problem.detail.contains(part))
+    }
+}
+
+#[test]
+fn script_takes_effect_on_all_members_or_on_none() {
+    let group = Group::new();
+    let script = "BEGIN; INSERT INTO prices VALUES(1, 5), (2, 7); CREATE TABLE t(a);
+                  UPDATE prices SET cents = 6 WHERE id = 1 RETURNING cents AS new; COMMIT";
+    let result = group.write(script).unwrap();
+    assert_eq!(result.changes, 3);
+    assert_eq!(result.tables[0].columns, ["new"]);
+    assert_eq!(result.tables[0].rows, [[SqlValue::Integer(6)]]);
+
+    for (script, expected) in [
+        ("DELETE FROM prices; INSERT INTO prices VALUES(1, NULL)", "statement 2, `INSERT"),
+        ("DELETE FROM prices; ROLLBACK", "undoes the whole script"),
+        ("DELETE FROM prices; ATTACH ':memory:' AS other", "ATTACH"),
+        ("DELETE FROM prices RETURNING zeroblob(20000)", "the result exceeds 63 KiB"),
+    ] {
+        let error = group.write(script).unwrap_err();
+        assert!(error.is_rejected(), "{error}");
+        assert_contains(error, expected);
+    }
+    assert_eq!(group.value("SELECT sum(cents) FROM prices"), SqlValue::Integer(13));
+    wait_until(|| group.has_equal_hashes());
+    let engine = format!("SQLite {}", rusqlite::version());
+    assert!(
+        group.health().members.iter().all(|member| member.database_engine == Some(engine.clone()))
+    );
+}
+
+#[test]
+fn query_returns_each_type_and_cannot_write() {
+    let group = Group::new();
+    let row = group.query("SELECT NULL, -1, 1.0, 'a', x'00ff'").unwrap().tables.remove(0).rows;
+    let text = SqlValue::Text("a".to_owned());
+    let blob = SqlValue::Blob(vec![0, 255]);
+    assert_eq!(row, [[SqlValue::Null, SqlValue::Integer(-1), SqlValue::Real(1.0), text, blob]]);
+    for script in ["SELECT 1; DELETE FROM prices", "ANALYZE", "DROP TABLE prices"] {
+        assert_contains(group.query(script).unwrap_err(), "needs `--write`");
+    }
+}
+
+#[test]
+fn endless_script_fails_at_its_limits() {
+    const NUMBERS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)";
+    let group = Group::new();
+    assert_contains(group.query(&format!("{NUMBERS} SELECT i FROM n")).unwrap_err(), "1023 KiB");
+
+    let count = format!("{NUMBERS} SELECT count(*) FROM n");
+    let limit = Duration::from_millis(50);
+    let query = block_on(group.cli.query_sql(&name(), &conf(), &count, limit));
+    assert_contains(query.unwrap_err(), "time limit of 50ms");
+    let write = block_on(group.cli.write_sql(&name(), &conf(), &count, limit));
+    assert_contains(write.unwrap_err(), "time limit of 50ms (`--time-limit`)");
+}
+
+#[test]
+fn sql_is_rejected_if_it_is_disabled_or_the_store_has_none() {
+    let mut group = Group::new();
+    group.members.clear();
+    for address in MEMBERS {
+        let builder = group.builder(address).configure(|options| options.disable_sql = true);
+        group.members.insert(address, Service::start(builder, Prices { divisor: 10 }));
+    }
+    assert!(group.query("SELECT 1").unwrap_err().status().is(RaftError::EACCES));
+    assert_contains(group.write("DELETE FROM prices").unwrap_err(), "`disable_sql`");
+
+    let rows = Cluster::of_three::<jraft_db::rows::Rows>();
+    let cli = CliService::new(&runtime(&rows.network, /* is_low_on_space */ false));
+    let error = block_on(cli.write_sql(&name(), &conf(), "SELECT 1", TIME_LIMIT)).unwrap_err();
+    assert_contains(error, "does not support SQL");
+}
+
+#[test]
+fn one_update_repairs_the_row_on_which_a_migration_fails() {
+    let group = Group::new();
+    group.write("INSERT INTO prices VALUES(1, 5), (2, 5)").unwrap();
+    let group: Group<2> = group.restart_all(/* divisor */ 10);
+    wait_until(|| group.has_problem("the migration to version 2 failed"));
+
+    group.write("UPDATE prices SET cents = 6 WHERE id = 2").unwrap();
+    let follower = MEMBERS.into_iter().find(|member| !group.members[member].node().is_leader());
+    group.make_leader(follower.unwrap());
+    wait_until(|| group.members.values().all(|member| member.handle().common_version() == 2));
+}
+
+#[test]
+fn group_serves_with_stale_index_and_rebuilds_it() {
+    let group = Group::new();
+    let script = "CREATE INDEX by_bucket ON prices(cents) WHERE bucket(cents) = 0;
+                  INSERT INTO prices VALUES(1, 50)";
+    group.write(script).unwrap();
+    wait_until(|| group.has_equal_hashes());
+    let group: Group<1> = group.restart_all(/* divisor */ 100);
+    wait_until(|| group.has_equal_hashes());
+    assert!(group.has_problem("the index by_bucket does not match its table"));
+
+    let delete = || {
+        block_on(group.members["a:1"].handle().propose("DELETE FROM prices WHERE id = 1".into()))
+    };
+    assert!(
+        matches!(delete(), Err(Error::Command(error)) if error.message().contains("by_bucket"))
+    );
+    group.write("REINDEX by_bucket").unwrap();
+    delete().unwrap();
+    wait_until(|| group.has_equal_hashes() && group.health().problems.is_empty());
+}
+
+/// Follows `docs/tasks/state-divergence.md`.
+#[test]
+fn status_names_leader_that_differs_and_its_followers_are_repaired() {
+    let mut group = Group::new();
+    group.write("INSERT INTO prices VALUES(1, 50)").unwrap();
+    group.restart("a:1", /* divisor */ 100);
+    group.make_leader("a:1");
+    group.write("DELETE FROM prices WHERE bucket(cents) = 0").unwrap();
+    wait_until(|| group.has_problem("a:1 is the odd one out"));
+
+    for address in ["b:1", "c:1"] {
+        group.members.remove(address);
+        std::fs::remove_dir_all(group.dir.path().join(address)).unwrap();
+        group.restart(address, /* divisor */ 100);
+        let node = group.members[address].node();
+        wait_until(|| node.report().failed_checks.is_empty());
+    }
+    group.write("INSERT INTO prices VALUES(1, 50)").unwrap();
+    wait_until(|| group.has_equal_hashes() && group.health().problems.is_empty());
+}
