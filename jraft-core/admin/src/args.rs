@@ -39,7 +39,8 @@ pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Command,
     /// Apply the command to this group; in a cluster, a shard number or `placement`. Required from
-    /// `leader` to `transfer`; `replace` and `reset-peers` need this or --all [default: all groups]
+    /// `leader` to `transfer`, and for `sql`; `replace` and `reset-peers` need this or --all
+    /// [default: all groups]
     #[arg(long, short, global = true, value_name = "NAME")]
     pub(crate) group: Option<GroupChoice>,
     /// Apply `replace` or `reset-peers` to all groups
@@ -86,7 +87,7 @@ impl Args {
             }
             (_, Some(_)) if args.all => "write either `--group NAME` or `--all`",
             (Command::Cluster(_), Some(_)) => "this command applies to all shards: omit `--group`",
-            (Command::OneGroup(_), None) => {
+            (Command::OneGroup(_) | Command::Sql(_), None) => {
                 "this command applies to one group: add `--group NAME`; `groups` lists the names"
             }
             (Command::Replace { .. } | Command::ResetPeers { .. }, None) if !args.all => {
@@ -197,6 +198,9 @@ pub(crate) enum Command {
     /// Check that the members of each group have the same state, by comparing hashes. Hashing
     /// briefly pauses each state machine
     CheckHash,
+    /// Query or correct the SQLite database of a group or a shard
+    #[command(long_about = crate::sql::HELP)]
+    Sql(crate::sql::SqlArgs),
     /// Spread the leaders evenly over the healthy processes
     Rebalance {
         /// Only these groups, which may run on SOFAJRaft. PEERS must contain a member of each

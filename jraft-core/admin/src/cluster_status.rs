@@ -40,9 +40,11 @@ fn problem_lines(status: &ClusterStatus) -> Vec<String> {
 fn machine_table(machines: &[MachineStatus]) -> Vec<String> {
     let has_metadata = machines.iter().any(|machine| !machine.metadata.is_empty());
     let metadata = if has_metadata { "METADATA" } else { "" };
+    let has_engine = machines.iter().any(|machine| machine.database_engine.is_some());
+    let database = if has_engine { "DATABASE" } else { "" };
     let header = [
         "MACHINE", "STATE", "ZONE", "VERSION", "UPTIME", "SHARDS", "LEADS", "DATA", "FREE",
-        metadata,
+        database, metadata,
     ];
     let mut rows = vec![header.map(String::from)];
     for machine in machines {
@@ -56,6 +58,7 @@ fn machine_table(machines: &[MachineStatus]) -> Vec<String> {
             machine.leaders.to_string(),
             or_dash(machine.disk.map(|disk| format_bytes(disk.data_bytes))),
             or_dash(machine.disk.map(|disk| format_bytes(disk.free_bytes))),
+            machine.database_engine.clone().unwrap_or_default(),
             machine.metadata.clone(),
         ]);
     }

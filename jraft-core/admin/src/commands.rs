@@ -59,6 +59,9 @@ impl Admin {
                 None => self.replace_everywhere(old.endpoint(), new.endpoint()).await,
             },
             Command::Snapshot { on } => self.snapshot(&on.clone().unwrap_or_default()).await,
+            Command::Sql(args) => {
+                self.sql(self.group.as_ref().expect("the arguments were checked"), args, bar).await
+            }
             Command::CheckHash => self.check_hash().await,
             Command::Rebalance { groups } if groups.is_empty() && self.group.is_none() => {
                 self.rebalance_everywhere().await

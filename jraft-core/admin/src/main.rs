@@ -13,6 +13,7 @@ mod output;
 mod progress;
 mod reset;
 mod snapshot;
+mod sql;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 mod status;

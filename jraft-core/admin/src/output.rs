@@ -15,6 +15,8 @@ pub(crate) const EXIT_FAILURE: u8 = 1;
 pub(crate) const EXIT_UNKNOWN: u8 = 3;
 /// The maximum number of group names in one line of text. The JSON output has all of them.
 const MAX_NAMES: usize = 20;
+/// A longer cell does not widen its column, because all other rows would have to be padded.
+const MAX_COLUMN_WIDTH: usize = 200;
 
 /// The output of a command that ran to completion.
 #[derive(Debug)]
@@ -259,23 +261,30 @@ fn ask(prompt: &str) -> io::Result<String> {
 
 /// Aligns the cells of a table, and returns its lines. The columns for which `is_number` holds are
 /// right-aligned.
-pub(crate) fn align<const N: usize>(
-    rows: &[[String; N]],
+pub(crate) fn align(
+    rows: &[impl AsRef<[String]>],
     is_number: impl Fn(usize) -> bool,
 ) -> Vec<String> {
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-    let widths: [usize; N] = std::array::from_fn(|column| width(column).unwrap_or(0));
+    let mut widths = Vec::new();
+    for row in rows {
+        widths.resize(widths.len().max(row.as_ref().len()), 0);
+        for (width, cell) in widths.iter_mut().zip(row.as_ref()) {
+            *width = cell.chars().count().max(*width);
+        }
+    }
 
     let mut lines = Vec::new();
     for row in rows {
         let mut line = String::new();
-        for (column, cell) in row.iter().enumerate() {
-            let width = widths[column];
-            line += &if is_number(column) {
-                format!("{cell:>width$}  ")
-            } else {
-                format!("{cell:<width$}  ")
-            };
+        for (column, cell) in row.as_ref().iter().enumerate() {
+            if widths[column] == 0 {
+                continue;
+            }
+            let width = widths[column].min(MAX_COLUMN_WIDTH);
+            let padding = " ".repeat(width.saturating_sub(cell.chars().count()));
+            let parts = if is_number(column) { [&padding, cell] } else { [cell, &padding] };
+            line.extend(parts.map(String::as_str));
+            line += "  ";
         }
         lines.push(line.trim_end().to_owned());
     }

@@ -100,8 +100,8 @@ With --app-version 3, the group skips the migrations 1 to 3 of `StoredApp::migra
 later ones. If migration 1 creates the schema that the file has, the version is 1.
 
 The file is rejected if it is corrupt, violates a foreign key, or uses the row ID
-9223372036854775807. Its schema must have no virtual table, and no name that starts with `jraft_`.
-If the schema uses the application's own SQL functions, call `jraft_db::sqlite::file_to_backup`
+9223372036854775807. Its virtual tables must be of FTS5 or R*Tree, and no name may start with
+`jraft_`. If the application has its own SQL functions, call `jraft_db::sqlite::file_to_backup`
 from Rust instead.";
 
 const BACKUP_TO_SQLITE: &str = "\

@@ -185,6 +185,7 @@ pub(crate) fn format_processes(health: &InventoryHealth) -> String {
         if versions.is_some() {
             notes.extend(process.app_version.map(|version| format!("app version {version}")));
         }
+        notes.extend(process.database_engine.clone());
         rows.push([
             process.address.to_string(),
             process.groups.to_string(),
@@ -216,11 +217,22 @@ fn format_members(group: &GroupHealth) -> String {
         text += &format!(" Unhealthy: {}", unhealthy.join(", "));
     }
 
-    let header =
-        ["MEMBER", "KIND", "ROLE", "TERM", "LAST INDEX", "LAST TERM", "APPLIED", "VERSION"];
+    let has_engine = group.members.iter().any(|member| member.database_engine.is_some());
+    let database = if has_engine { "DATABASE" } else { "" };
+    let header = [
+        "MEMBER",
+        "KIND",
+        "ROLE",
+        "TERM",
+        "LAST INDEX",
+        "LAST TERM",
+        "APPLIED",
+        "VERSION",
+        database,
+    ];
     let mut rows = vec![header.map(str::to_owned)];
     rows.extend(group.members.iter().map(member_row));
-    text += &format!("\n\n{}\n", align(&rows, |column| column >= 3).join("\n"));
+    text += &format!("\n\n{}\n", align(&rows, |column| (3..8).contains(&column)).join("\n"));
 
     let mut members_by_warning = BTreeMap::<_, Vec<_>>::new();
     for member in &group.members {
@@ -238,8 +250,7 @@ fn format_members(group: &GroupHealth) -> String {
         text += &format!("\n{}: {warning}", members.join(", "));
     }
     if group.members.iter().any(|member| member.halted_at.is_some()) {
-        text += "\nRestart halted members with a fixed binary. See \
-                 docs/tasks/halted-state-machines.md.";
+        text += "\nFor halted members, see docs/tasks/halted-state-machines.md.";
     }
     if let Some(versions) = group.app_versions.filter(UpgradeState::is_relevant) {
         text += &format!("\n{versions}");
@@ -247,7 +258,7 @@ fn format_members(group: &GroupHealth) -> String {
     text.trim_end().to_owned()
 }
 
-fn member_row(member: &MemberHealth) -> [String; 8] {
+fn member_row(member: &MemberHealth) -> [String; 9] {
     [
         member.peer.to_string(),
         member.kind.to_string(),
@@ -257,5 +268,6 @@ fn member_row(member: &MemberHealth) -> [String; 8] {
         or_dash(member.last_log.map(|last| last.term)),
         or_dash(member.applied),
         or_dash(member.app_version),
+        member.database_engine.clone().unwrap_or_default(),
     ]
 }

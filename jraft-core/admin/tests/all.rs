@@ -10,6 +10,8 @@
 
 mod all_groups;
 mod one_group;
+#[cfg(feature = "sqlite")]
+mod sql;
 mod tls;
 
 use std::process::Command;

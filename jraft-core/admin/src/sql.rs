@@ -1,0 +1,179 @@
+//! The command `sql`.
+
+use std::fmt::Write;
+use std::io::{self, IsTerminal, Read};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressStyle};
+use jraft_core::GroupId;
+use jraft_core::admin::{SqlResult, SqlTable, SqlValue};
+use serde_json::{Value, json};
+
+use crate::admin::Admin;
+use crate::output::{Failure, Output, align, count_of};
+
+/// No more of a script is read. The library rejects one of this size.
+const MAX_INPUT_BYTES: u64 = 2 << 20;
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct SqlArgs {
+    /// The statements, separated by semicolons [default: read them from standard input]
+    #[arg(value_name = "SQL")]
+    script: Option<String>,
+    /// Read the statements from this file
+    #[arg(long, short, conflicts_with = "script")]
+    file: Option<PathBuf>,
+    /// Allow the statements to write. They take effect together, or not at all
+    #[arg(long)]
+    write: bool,
+    /// Stop the statements after this time, such as 500ms or 5m. A write delays all commands
+    #[arg(long, value_name = "TIME", default_value = "10s")]
+    time_limit: humantime::Duration,
+}
+
+impl SqlArgs {
+    fn read_script(&self) -> Result<String, Failure> {
+        let script = match (&self.script, &self.file) {
+            (Some(script), _) => script.clone(),
+            (None, Some(path)) => {
+                std::fs::File::open(path).and_then(read_text).map_err(|error| {
+                    Failure::invalid(format!("cannot read {}: {error}", path.display()))
+                })?
+            }
+            (None, None) if io::stdin().is_terminal() => String::new(),
+            (None, None) => read_text(io::stdin())
+                .map_err(|error| Failure::invalid(format!("cannot read the input: {error}")))?,
+        };
+        if script.trim().is_empty() {
+            let message = "there is no SQL: pass it as an argument, with `--file`, or in a pipe";
+            return Err(Failure::invalid(message));
+        }
+        Ok(script)
+    }
+}
+
+fn read_text(input: impl Read) -> io::Result<String> {
+    let text = io::read_to_string(input.take(MAX_INPUT_BYTES))?;
+    if text.len() as u64 == MAX_INPUT_BYTES {
+        return Err(io::Error::other("a script may have at most 1,000,000 bytes"));
+    }
+    Ok(text)
+}
+
+impl Admin {
+    pub(crate) async fn sql(
+        &self,
+        group: &GroupId,
+        args: &SqlArgs,
+        bar: &ProgressBar,
+    ) -> Result<Output, Failure> {
+        let script = args.read_script()?;
+        let time_limit = args.time_limit.into();
+        let style = ProgressStyle::with_template("{spinner} running for {elapsed}");
+        bar.set_style(style.expect("the template is valid"));
+        bar.enable_steady_tick(REDRAW_INTERVAL);
+
+        if !args.write {
+            let result = self.cli.query_sql(group, &self.peers, &script, time_limit).await?;
+            return Ok(output(&result, /* is_write */ false));
+        }
+        match self.cli.write_sql(group, &self.peers, &script, time_limit).await {
+            Ok(result) => Ok(output(&result, /* is_write */ true)),
+            Err(error) if error.is_rejected() => Err(Failure::from(error).hint("Nothing changed.")),
+            Err(error) => Err(Failure::from(error)
+                .hint("Check with a query whether it took effect, before you run it again.")),
+        }
+    }
+}
+
+fn output(result: &SqlResult, is_write: bool) -> Output {
+    let mut sections: Vec<String> = result.tables.iter().map(format_table).collect();
+    if is_write {
+        sections.push(format!("changed {}", count_of(result.changes as usize, "row")));
+    }
+    let tables: Vec<Value> = result.tables.iter().map(table_to_json).collect();
+    Output::new(sections.join("\n\n"), json!({ "tables": tables, "changes": result.changes }))
+}
+
+fn format_table(table: &SqlTable) -> String {
+    let header: Vec<String> = table.columns.iter().map(|name| escape_controls(name)).collect();
+    let mut rows = vec![header];
+    rows.extend(table.rows.iter().map(|row| row.iter().map(format_value).collect()));
+    let is_number = |column: usize| {
+        let mut values = table.rows.iter().filter_map(|row| row.get(column));
+        values.any(|value| matches!(value, SqlValue::Integer(_) | SqlValue::Real(_)))
+    };
+    let is_number: Vec<bool> = (0..table.columns.len()).map(is_number).collect();
+    let lines = align(&rows, |column| is_number.get(column) == Some(&true));
+    format!("{}\n({})", lines.join("\n"), count_of(table.rows.len(), "row"))
+}
+
+fn format_value(value: &SqlValue) -> String {
+    match value {
+        SqlValue::Null => "NULL".to_owned(),
+        SqlValue::Integer(number) => number.to_string(),
+        SqlValue::Real(number) => format!("{number:?}"),
+        SqlValue::Text(text) => escape_controls(text),
+        SqlValue::Blob(blob) => format!("x'{}'", hex(blob)),
+    }
+}
+
+/// Keeps a stored text from breaking the table, or from controlling the operator's terminal.
+fn escape_controls(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() {
+            escaped.extend(character.escape_default());
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
+fn table_to_json(table: &SqlTable) -> Value {
+    let row_to_json = |row: &Vec<SqlValue>| row.iter().map(value_to_json).collect();
+    let rows: Vec<Value> = table.rows.iter().map(row_to_json).collect();
+    json!({ "columns": table.columns, "rows": rows })
+}
+
+fn value_to_json(value: &SqlValue) -> Value {
+    match value {
+        SqlValue::Blob(blob) => json!({ "hex": hex(blob) }),
+        // JSON has no infinity.
+        SqlValue::Real(number) if number.is_infinite() => json!({ "real": number.to_string() }),
+        value => json!(value),
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(2 * bytes.len());
+    for byte in bytes {
+        write!(text, "{byte:02x}").expect("a string accepts all writes");
+    }
+    text
+}
+
+pub(crate) const HELP: &str = "\
+Query or correct the SQLite database of a group or a shard
+
+Queries are linearizable, and those of one script see the same data:
+
+  jraft-admin $PEERS -g notes sql 'SELECT id, text FROM notes LIMIT 10'
+  jraft-admin $PEERS -g 3 sql --json 'SELECT count(*) FROM notes'    # shard 3 of a cluster
+
+With --write, the script runs like one command of the application. It takes effect on all members
+or on none, and the leader logs it with the name in your certificate:
+
+  jraft-admin $PEERS -g notes sql --write \"UPDATE notes SET text = '' WHERE id = 7\"
+  jraft-admin $PEERS -g notes sql --write --time-limit 5m 'REINDEX notes_by_day'
+  jraft-admin $PEERS -g notes sql --write --file fix.sql
+
+A write bypasses the checks in the application's code, and in a cluster, the choice of a shard by
+key. It is accepted even while the disks are almost full. The exit status is 0 if it has taken
+effect, 1 if nothing has changed, and 3 if that is unknown.
+
+With TLS, this command needs an admin certificate. The option `disable_sql` turns it off. A result
+may have about 1 MiB, or 63 KiB for a write. In JSON, a blob is {\"hex\": \"00ff\"}.";
