@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jraft_cluster::admin::ClusterStatus;
+use jraft_cluster::admin::{ClusterStatus, GroupStatus};
 use jraft_cluster::placement::Group;
 use jraft_core::admin::CliService;
 use jraft_core::internal::CliServiceExt;
@@ -94,10 +94,19 @@ impl Admin {
             let message = format!("there is no {group}: the cluster has {shards}, numbered from 0");
             return Err(Failure::invalid(message));
         };
-        let hosts = selected.replicas.union(&selected.leaving).cloned().map(PeerId::from);
-        self.peers = Configuration::new(hosts.collect(), Vec::new());
+        self.peers = hosts_of(selected);
         self.group = Some(selected.name.clone());
         Ok(())
+    }
+
+    /// Returns PEERS, or the replicas of `group` if that is the name of a cluster's shard.
+    pub(crate) async fn peers_of(&self, group: &GroupId) -> Result<Configuration, Failure> {
+        if !self.is_cluster().await {
+            return Ok(self.peers.clone());
+        }
+        let status = self.cluster()?.status().await?;
+        let shard = status.groups.iter().find(|listed| listed.name == *group);
+        Ok(shard.map_or_else(|| self.peers.clone(), hosts_of))
     }
 
     /// Lists the selected groups, starting from PEERS and from `others`.
@@ -173,6 +182,11 @@ impl Admin {
     fn is_current(&self, inventory: &Inventory, process: &Endpoint) -> bool {
         self.is_in_peers(process) || inventory.has_member_at(process)
     }
+}
+
+fn hosts_of(group: &GroupStatus) -> Configuration {
+    let hosts = group.replicas.union(&group.leaving).cloned().map(PeerId::from);
+    Configuration::new(hosts.collect(), Vec::new())
 }
 
 /// Returns the addresses of the voters and learners.

@@ -195,8 +195,8 @@ pub(crate) enum Command {
         #[arg(value_name = "PROCESSES", value_parser = parse_peers)]
         on: Option<Configuration>,
     },
-    /// Check that the members of each group have the same state, by comparing hashes. Hashing
-    /// briefly pauses each state machine
+    /// Check that the members of each group have the same state, by comparing hashes, and that
+    /// their indexes are intact. Hashing briefly pauses each state machine
     CheckHash,
     /// Query or correct the SQLite database of a group or a shard
     #[command(long_about = crate::sql::HELP)]

@@ -1,5 +1,6 @@
 //! Dispatches the commands, and implements `rebalance`, `check-hash`, and `replace` for all groups.
 
+use std::collections::BTreeSet;
 use std::slice;
 
 use clap::CommandFactory;
@@ -130,7 +131,17 @@ impl Admin {
             .iter()
             .map(|(name, group)| async move { (name.clone(), self.check_hash_of(group).await) });
         let results = self.cli.run_for_groups(checks.collect(), CONCURRENT_HASH_CHECKS).await;
-        let output = summarize("the hashes match in", &results).fail_if(results.is_empty());
+        let mut output = summarize("the hashes match in", &results).fail_if(results.is_empty());
+
+        // Each member has also verified its database.
+        let checked = self.try_inventory(&[]).await;
+        let nodes = checked.groups.values().flat_map(|group| group.nodes.values());
+        let problems: BTreeSet<&String> = nodes.flat_map(|node| &node.database_problems).collect();
+        for problem in &problems {
+            output.text += &format!("\n{problem}");
+        }
+        output.json["database_problems"] = json!(problems);
+        let output = output.fail_if(!problems.is_empty());
         Ok(self.add_coverage(output, &inventory, &[]))
     }
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 use std::io::{self, IsTerminal, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
@@ -20,9 +20,9 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(clap::Args, Debug)]
 pub(crate) struct SqlArgs {
     /// The statements, separated by semicolons [default: read them from standard input]
-    #[arg(value_name = "SQL")]
+    #[arg(value_name = "SQL", allow_hyphen_values = true, value_parser = parse_script)]
     script: Option<String>,
-    /// Read the statements from this file
+    /// Read the statements from this file, or with `-` from standard input
     #[arg(long, short, conflicts_with = "script")]
     file: Option<PathBuf>,
     /// Allow the statements to write. They take effect together, or not at all
@@ -35,7 +35,8 @@ pub(crate) struct SqlArgs {
 
 impl SqlArgs {
     fn read_script(&self) -> Result<String, Failure> {
-        let script = match (&self.script, &self.file) {
+        let script = match (&self.script, self.file.as_ref().filter(|path| *path != Path::new("-")))
+        {
             (Some(script), _) => script.clone(),
             (None, Some(path)) => {
                 std::fs::File::open(path).and_then(read_text).map_err(|error| {
@@ -52,6 +53,19 @@ impl SqlArgs {
         }
         Ok(script)
     }
+}
+
+/// A script may start with a comment, but a mistyped option or a file name is no script.
+fn parse_script(text: &str) -> Result<String, &'static str> {
+    if text.starts_with('-') && !text.contains('\n') {
+        return Err("there is no such option");
+    }
+    if Path::new(text).extension().is_some_and(|extension| extension == "sql")
+        && !text.contains(' ')
+    {
+        return Err("to run a file, write `--file` before it");
+    }
+    Ok(text.to_owned())
 }
 
 fn read_text(input: impl Read) -> io::Result<String> {
@@ -71,15 +85,16 @@ impl Admin {
     ) -> Result<Output, Failure> {
         let script = args.read_script()?;
         let time_limit = args.time_limit.into();
+        let peers = self.peers_of(group).await?;
         let style = ProgressStyle::with_template("{spinner} running for {elapsed}");
         bar.set_style(style.expect("the template is valid"));
         bar.enable_steady_tick(REDRAW_INTERVAL);
 
         if !args.write {
-            let result = self.cli.query_sql(group, &self.peers, &script, time_limit).await?;
+            let result = self.cli.query_sql(group, &peers, &script, time_limit).await?;
             return Ok(output(&result, /* is_write */ false));
         }
-        match self.cli.write_sql(group, &self.peers, &script, time_limit).await {
+        match self.cli.write_sql(group, &peers, &script, time_limit).await {
             Ok(result) => Ok(output(&result, /* is_write */ true)),
             Err(error) if error.is_rejected() => Err(Failure::from(error).hint("Nothing changed.")),
             Err(error) => Err(Failure::from(error)

@@ -51,10 +51,14 @@ fn only_admin_runs_sql_and_writes_only_with_flag() {
         ("member", &["sql", "--write", insert], "only admins"),
         ("operator", &["sql", insert], "needs `--write`"),
         ("operator", &["sql", " "], "there is no SQL"),
+        ("operator", &["sql", "-- a comment\n", "--write"], "has no statement"),
+        ("operator", &["sql", ".tables"], "FROM sqlite_schema"),
     ] {
         let (exit, text) = run(name, arguments);
         assert!(exit == 1 && text.contains(expected), "{arguments:?}: {exit} {text}");
     }
+
+    assert_eq!(run("operator", &["sql", "--wrte"]).0, 2);
 
     let script = dir.path().join("script.sql");
     std::fs::write(&script, insert).unwrap();

@@ -18,6 +18,8 @@ use crate::service::admin::{REQUEST_TIMEOUT, rpc_status};
 
 /// How long a request is retried beyond the time that its script may take. It covers an election.
 const RETRY_TIME: Duration = Duration::from_secs(15);
+/// The code of a request that the leader has received, but not responded to.
+const NO_RESPONSE: RaftError = RaftError::ECANCELED;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A write can run this often before its outcome is known: the leader evaluates it, again after a
 /// pause or an election, and then replays it.
@@ -32,6 +34,8 @@ impl CliService {
     /// - `EINVAL`: the script exceeds 1,000,000 bytes, or `time_limit` is zero or above an hour.
     /// - `EACCES`: the caller has no admin certificate, or the leader has the option `disable_sql`.
     /// - `ENOENT`: the state of the group is not in a database.
+    /// - `ECANCELED`: the leader has stopped responding. A script can exhaust its stack or memory,
+    ///   so it is not sent to the next one.
     /// - Any other: no leader has responded for 15 s.
     pub async fn query_sql(
         &self,
@@ -75,14 +79,16 @@ impl CliService {
         request: &SqlRequest,
         time_limit: Duration,
     ) -> Result<SqlResult, Error> {
+        let run_time = time_limit * MAX_RUNS;
+        let timeout = run_time + RETRY_TIME;
         let attempt = || async {
-            match self.call_leader(group, conf, request, time_limit + REQUEST_TIMEOUT).await? {
+            match self.call_leader(group, conf, request, timeout).await? {
                 SqlResponse::Succeeded(result) => Ok(Ok(result)),
                 SqlResponse::Failed(message) => Ok(Err(message)),
                 SqlResponse::Unknown(status) => Err(Error::Unknown(status)),
             }
         };
-        let outcome = self.retry_sql(time_limit * MAX_RUNS, attempt).await?;
+        let outcome = self.retry_sql(run_time, attempt).await?;
         outcome.map_err(|message| Rejection::Query(Status::new(RaftError::EINVAL, message)).into())
     }
 
@@ -100,7 +106,8 @@ impl CliService {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             };
-            let final_errors = [RaftError::EINVAL, RaftError::EACCES, RaftError::ENOENT];
+            let final_errors =
+                [RaftError::EINVAL, RaftError::EACCES, RaftError::ENOENT, NO_RESPONSE];
             let is_final = final_errors.contains(&error.status().error());
             if !error.is_rejected() {
                 unknown = Some(error.clone());
@@ -128,7 +135,15 @@ impl CliService {
                 let message = format!("{leader} does not keep the state of {group} in a database");
                 Err(Rejection::Failed(Status::new(RaftError::ENOENT, message)).into())
             }
-            Err(error) => Err(Error::from_response(rpc_status(error))),
+            Err(error) if error.is_not_sent() || matches!(error, RpcError::Remote(_)) => {
+                Err(Error::from_response(rpc_status(error)))
+            }
+            Err(error) => {
+                let message = format!(
+                    "{error}; the script is not sent again, because it may have stopped that member"
+                );
+                Err(Error::Unknown(Status::new(NO_RESPONSE, message)))
+            }
         }
     }
 }

@@ -271,7 +271,7 @@ impl fmt::Display for HashCheck {
                     )?;
                 }
                 if others.iter().any(|other| other.len() == largest.len()) {
-                    f.write_str("no state has more members than another; ")?;
+                    f.write_str("there is no majority; ")?;
                 }
                 match self.last_match {
                     Some(index) => write!(f, "all states matched at index {index}")?,
@@ -290,8 +290,8 @@ impl fmt::Display for HashCheck {
 }
 
 const DIVERGENCE_HINT: &str = ". Check that all members run the same binary and started from the \
-    same state and migrations, and that `apply` does not depend on clocks, random numbers or \
-    `HashMap` order. See docs/tasks/state-divergence.md";
+    same state and migrations, and that SQL functions and the `apply` of an `App` do not depend \
+    on clocks, random numbers or `HashMap` order. See docs/tasks/state-divergence.md";
 
 /// Formats peers as `a, b and c`.
 fn format_peers(peers: &[&PeerId]) -> String {
@@ -332,7 +332,7 @@ mod tests {
     #[test]
     fn message_blames_no_member_of_a_tie() {
         let message = check(1, [hashes(1, &["x"]), hashes(1, &["y"])]).to_string();
-        let expected = "b:1 differed from a:1 at index 1; no state has more members than another";
+        let expected = "b:1 differed from a:1 at index 1; there is no majority";
         assert!(message.starts_with(expected), "{message}");
     }
 
