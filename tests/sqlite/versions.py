@@ -8,8 +8,9 @@ The parts are:
   tests       Runs the tests of jraft-db with the oldest and with the newest rusqlite, and
               compiles it with each version in between.
   upgrade     Upgrades a group from the oldest to the newest, one member at a time and under load,
-              with expression indexes, FTS5, R*Tree and statistics. No member may halt, and the
-              hashes must match at each step, after a repair and after a restore.
+              with expression indexes, FTS5, R*Tree and statistics. No member may halt, no
+              index may be stale, and the hashes must match at each step, after a repair and after
+              a restore.
 
 Builds in target/sqlite-versions, from a copy of the sources, so that Cargo.lock is not changed.
 """
@@ -176,14 +177,6 @@ class Group:
     def successes(self, member):
         return self.processes.log(member).splitlines().count("ok")
 
-    def rebuild_stale_indexes(self):
-        """Runs the statements that the status suggests. Returns whether there were any."""
-        problems = " ".join(problem["detail"] for problem in self.status()["problems"])
-        statements = " ".join(re.findall(r'REINDEX "\w+";', problems))
-        if statements and not self.admin("sql", "--write", statements)[0]:
-            sys.exit(f"FAILED: {statements}")
-        return bool(statements)
-
 
 def check_upgrade(old, new, first_port):
     subprocess.run(["cargo", "build", "--locked", "-p", "jraft-admin"], cwd=ROOT, check=True)
@@ -198,10 +191,6 @@ def check_upgrade(old, new, first_port):
             group.stop(member)
             group.start(member, new)
             group.check(f"after the upgrade of {member}")
-        logs = "".join(processes.log(member) for member in group.members)
-        if not re.search("stale index|does not match its table|do not match their", logs):
-            sys.exit("FAILED: no index has become stale, so the schema tests nothing")
-        group.rebuild_stale_indexes()
 
         group.stop(group.members[0], deletes_data=True)
         group.start(group.members[0], new)

@@ -38,6 +38,7 @@ impl Deadline {
         if self.has_paused { Recording::Paused(error) } else { Recording::Aborted(error) }
     }
 
+    #[cfg(feature = "rows")]
     pub(crate) const fn timeout(&self) -> Duration {
         self.timeout
     }

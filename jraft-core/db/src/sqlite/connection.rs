@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
 
+use jraft_core::GroupId;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, Error, ErrorCode, OpenFlags, Result, ffi};
 
@@ -20,17 +21,18 @@ pub(super) type Prepare = dyn Fn(&Connection) -> Result<()> + Send + Sync;
 #[derive(Clone)]
 pub(super) struct Connector {
     path: PathBuf,
+    pub(super) group: GroupId,
     prepare: Arc<Prepare>,
 }
 
 impl Connector {
-    pub(super) fn new(path: PathBuf, prepare: Arc<Prepare>) -> Self {
-        Self { path, prepare }
+    pub(super) fn new(path: PathBuf, group: GroupId, prepare: Arc<Prepare>) -> Self {
+        Self { path, group, prepare }
     }
 
     /// Returns a connector for another file in the same directory.
     pub(super) fn for_file(&self, name: &str) -> Self {
-        Self::new(self.path.with_file_name(name), Arc::clone(&self.prepare))
+        Self { path: self.path.with_file_name(name), ..self.clone() }
     }
 
     pub(super) fn path(&self) -> &Path {

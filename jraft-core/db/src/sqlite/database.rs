@@ -12,6 +12,7 @@ use rusqlite::{Connection, OptionalExtension};
 
 use super::compaction::{self, Compaction};
 use super::connection::{Connector, io_error, is_caused_by, pragma};
+use super::integrity;
 use super::recording::Divergence;
 use super::rules::refused;
 use super::transaction::Transaction;
@@ -76,6 +77,9 @@ impl Database {
             )));
         }
         check_encoding(&db)?;
+        // After a failure, such as a full disk, the next start tries again. The member can serve
+        // meanwhile, and a hash check reports the indexes that are stale.
+        drop(integrity::rebuild_after_upgrade(&db));
         let writer = Writer::new(db).map_err(io_error)?;
         Ok(Arc::new(Self {
             connector: connector.clone(),
@@ -189,8 +193,8 @@ impl Database {
         let writer = transaction.writer();
         let result =
             writer.discard_unclaimed().and_then(|()| writer.commit(header).map_err(io_error));
-        if result.is_ok() && writer.has_changed_schema() {
-            self.readers.integrity.forget();
+        if result.is_ok() {
+            self.readers.integrity.forget(&writer.index_changes.borrow());
         }
         drop(transaction);
         self.needs_compaction.store(true, Ordering::Relaxed);

@@ -12,7 +12,7 @@
 use std::io::{self, BufRead, Write};
 
 use rusqlite::types::ValueRef;
-use rusqlite::{Connection, Params, Statement};
+use rusqlite::{Connection, ErrorCode, Params, Statement};
 
 use super::bindable::bindable;
 use super::connection::{io_error, pragma, sql_error};
@@ -279,10 +279,20 @@ pub(super) fn import(db: &Connection, input: &mut dyn BufRead) -> io::Result<()>
         let mut statement = db.prepare(&sql).map_err(io_error)?;
         while read_array(input)? == [EXECUTION] {
             bind_row(&mut statement, input)?;
-            statement.raw_execute().map_err(io_error)?;
+            statement.raw_execute().map_err(import_error)?;
         }
     }
     transaction.commit().map_err(io_error)
+}
+
+fn import_error(error: rusqlite::Error) -> io::Error {
+    if error.sqlite_error_code() != Some(ErrorCode::ConstraintViolation) {
+        return io_error(error);
+    }
+    io::Error::other(format!(
+        "{error}; if an SQL function or a collation has changed, use the release that wrote these \
+         rows, or correct them as docs/tasks/sql.md describes"
+    ))
 }
 
 /// Reads a value for each parameter of `statement`.

@@ -55,7 +55,7 @@ impl Extension {
         if !self.is_deterministic() {
             return refused(&format!(
                 "{name}(), which is not registered with SQLITE_DETERMINISTIC; compute the value in \
-                 Rust, and pass it as a parameter"
+                 Rust and pass it as a parameter, or use a built-in function such as randomblob()"
             ));
         }
         let subject = match self.kind {
@@ -152,7 +152,7 @@ impl Forbidden {
         let module = |name| find(name, &|kind| kind == Kind::Module);
         match reference {
             Reference::Collation(name) => find(name, &|kind| kind == Kind::Collation),
-            Reference::Table(name) => module(name),
+            Reference::Other(name) => module(name),
             Reference::Call { name, arguments } => function(name, arguments)
                 .or_else(|| function(name, VARIADIC))
                 .or_else(|| module(name)),

@@ -21,13 +21,15 @@ const NOT_IN_OLDEST: &str = "a member with SQLite 3.51 lacks it, so compute the 
 
 /// The functions whose result differs between members, each with its number of arguments (-1 for
 /// any) and the remedy.
-const REFUSED_FUNCTIONS: [(&str, i32, &str); 8] = [
+const REFUSED_FUNCTIONS: [(&str, i32, &str); 10] = [
     ("total_changes", 0, "count in a table"),
     ("sqlite_version", 0, USE_COMMAND),
     ("sqlite_source_id", 0, USE_COMMAND),
     ("sqlite_compileoption_get", 1, USE_COMMAND),
     ("sqlite_compileoption_used", 1, USE_COMMAND),
     ("fts5_source_id", 0, USE_COMMAND),
+    ("fts5_locale", 2, "use one table per language"),
+    ("fts3_tokenizer", 1, "use fts5"),
     ("json_array_insert", -1, NOT_IN_OLDEST),
     ("jsonb_array_insert", -1, NOT_IN_OLDEST),
 ];

@@ -7,11 +7,12 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use jraft_core::GroupId;
 use parking_lot::Mutex;
 use rusqlite::{Connection, ErrorCode};
 
 use super::connection::{Connector, MissingIndexEntry, corruption, io_error, is_caused_by};
-use super::dump::quote;
+use super::dump::{self, quote};
 use super::sql;
 use super::writer::BUSY_TIMEOUT;
 
@@ -45,7 +46,7 @@ pub(super) struct Integrity {
 #[derive(Debug, Default)]
 struct State {
     findings: Findings,
-    /// How often the findings have been forgotten. A check that overlaps with that is outdated.
+    /// How often indexes have been rebuilt or dropped. A check that overlaps with that is outdated.
     generation: u64,
 }
 
@@ -67,10 +68,10 @@ impl Integrity {
             return Err(error);
         }
         let _checking = self.checking.lock();
-        let known = self.state.lock().findings.describe_stale_indexes();
+        let known = self.state.lock().findings.describe_stale_indexes(&self.connector.group);
         let description = match known {
             Some(description) => Some(description),
-            None => self.check()?.describe_stale_indexes(),
+            None => self.check()?.describe_stale_indexes(&self.connector.group),
         };
         match description {
             Some(description) => Ok(description),
@@ -97,10 +98,16 @@ impl Integrity {
         Ok(if has_helped { findings.stale_indexes } else { BTreeSet::new() })
     }
 
-    /// Forgets the findings, after a commit that may have rebuilt or dropped an index.
-    pub(super) fn forget(&self) {
+    /// Forgets the stale indexes that the committed `statements` have rebuilt or dropped.
+    pub(super) fn forget(&self, statements: &[String]) {
+        if statements.is_empty() {
+            return;
+        }
+        let is_replaced =
+            |index: &str| statements.iter().any(|text| sql::replaces_index(text, index));
         let mut state = self.state.lock();
-        *state = State { findings: Findings::default(), generation: state.generation + 1 };
+        state.findings.stale_indexes.retain(|index| !is_replaced(index));
+        state.generation += 1;
     }
 
     pub(super) fn problems(&self) -> Vec<String> {
@@ -109,7 +116,7 @@ impl Integrity {
             format!("SQLite's integrity check reports {message:?}; see docs/tasks/sql.md")
         };
         let other = findings.other.iter().map(describe);
-        findings.describe_stale_indexes().into_iter().chain(other).collect()
+        findings.describe_stale_indexes(&self.connector.group).into_iter().chain(other).collect()
     }
 
     fn check(&self) -> io::Result<Findings> {
@@ -154,7 +161,7 @@ impl Findings {
         self.stale_indexes.iter().map(statement).collect::<Vec<_>>().join(" ")
     }
 
-    fn describe_stale_indexes(&self) -> Option<String> {
+    fn describe_stale_indexes(&self, group: &GroupId) -> Option<String> {
         let names: Vec<&str> = self.stale_indexes.iter().map(String::as_str).collect();
         let subject = match names[..] {
             [] => return None,
@@ -162,11 +169,34 @@ impl Findings {
             _ => format!("the indexes {} do not match their tables", names.join(", ")),
         };
         Some(format!(
-            "{subject}, for example because SQLite or an SQL function has changed; repair that with \
-             `jraft-admin sql --write '{}'`",
+            "{subject}, for example because an SQL function has changed; repair that with \
+             `jraft-admin -g {group} sql --write '{}'`",
             self.reindex_statements()
         ))
     }
+}
+
+/// Rebuilds the indexes on computed values, if another version of SQLite has built them.
+///
+/// A statement can miss rows in a stale index without an error. A leader with one would therefore
+/// write other rows than a member that has rebuilt or imported it.
+pub(super) fn rebuild_after_upgrade(db: &Connection) -> rusqlite::Result<()> {
+    let is_current = "SELECT 1 FROM jraft_header WHERE id = 1 AND value = sqlite_version()";
+    if db.prepare(is_current)?.exists([])? {
+        return Ok(());
+    }
+    // An expression has the column number -2, and a generated column is hidden.
+    let computed = "
+        SELECT list.name FROM sqlite_schema AS t, pragma_index_list(t.name) AS list
+        WHERE t.type = 'table' AND t.rootpage > 0 AND (list.partial OR EXISTS(
+            SELECT 1 FROM pragma_index_info(list.name) WHERE cid = -2
+            OR cid IN (SELECT cid FROM pragma_table_xinfo(t.name) WHERE hidden)))";
+    let indexes = dump::strings(db, computed, [])?;
+    let rebuild = |index: &String| db.execute_batch(&format!("REINDEX {}", quote(index)));
+    // One index that cannot be rebuilt must not leave the others stale.
+    let results: Vec<_> = indexes.iter().map(rebuild).collect();
+    results.into_iter().collect::<rusqlite::Result<()>>()?;
+    db.execute_batch("REPLACE INTO jraft_header VALUES(1, sqlite_version())")
 }
 
 /// Returns the partial indexes of `table`, or of all tables, that have more entries than rows meet

@@ -15,8 +15,8 @@
 //!
 //! Every member must compute the same result, so these fail in a [`Transaction`]:
 //!
-//! - `total_changes()`, the functions that describe the build of SQLite, and those that SQLite 3.51
-//!   lacks, such as `json_array_insert()`.
+//! - `total_changes()`, `fts5_locale()`, the functions that describe the build of SQLite, and those
+//!   that SQLite 3.51 lacks, such as `json_array_insert()`.
 //! - The local time zone, if the statement writes.
 //! - `'now'` as the argument of a date function that an index or a generated column also calls, if
 //!   the statement inserts or updates rows. Pass `CURRENT_TIMESTAMP` instead.
@@ -97,6 +97,7 @@
 //! - Before you upgrade SQLite, use `ORDER BY` wherever the order of rows affects a write, because
 //!   the new version may choose another plan. Use its new syntax only once all members have it.
 //! - Do not change what a function or a collation returns. Add one with another name instead.
+//!   Nor may one replace a built-in collation, or be named in the schema before it exists.
 //! - Do not write the row IDs or page numbers of `sqlite_schema`, which a snapshot changes.
 //!
 //! A member halts, and names the statement, if a write changes other rows than on the leader. Only
@@ -128,17 +129,19 @@
 //! have no checksums. Only the hash check detects a changed value, which a snapshot can meanwhile
 //! copy to other members. Prefer a file system with checksums.
 //!
-//! An index that does not match its table is *stale*, and stops no member. A change to SQLite or to
-//! a function can cause that on all members at once. Queries that use the index may then miss rows,
-//! and a statement that notices fails. Its error and the status name the index, as does each hash
-//! check. `REINDEX` repairs it. A member that meets a stale index in a replay rebuilds it by
-//! itself.
+//! An index that does not match its table is *stale*. A change to a function or a collation can
+//! cause that on all members at once, so it is not treated as corruption. Statements that use the
+//! index may miss rows, and one that notices fails. Its error and the status name the index, as
+//! does each hash check. `REINDEX` repairs it. A member that meets a stale index in a replay
+//! rebuilds it by itself, but one that gets another result from an intact index halts.
 //!
 //! # Versions of SQLite
 //!
 //! This crate accepts rusqlite 0.38 to 0.44, which bundle SQLite 3.51 to 3.55, so that Cargo can
 //! choose a version that other crates accept too. Use the re-export [`rusqlite`] to get the same
 //! one. `jraft-admin status` shows the version of SQLite on each member.
+//!
+//! The first start with another version rebuilds the partial indexes and those on computed values.
 
 mod bindable;
 mod compaction;
@@ -207,8 +210,8 @@ impl Sqlite {
     ///
     /// Call this from [`StoredApp::open`](jraft_core::StoredApp::open) to add SQL functions or
     /// collations, which must follow [some rules](self#functions-and-collations). Commands, reads,
-    /// repairs and restores all get them. `prepare` cannot write, and its `PRAGMA optimize` has no
-    /// effect. The store overrides its journal mode and `foreign_keys`.
+    /// repairs and restores all get them. `prepare` cannot write. The store ignores or
+    /// overrides its pragmas for the journal, locking, vacuuming, `optimize` and `foreign_keys`.
     ///
     /// ```
     /// use jraft_core::store::Location;
@@ -224,15 +227,16 @@ impl Sqlite {
     /// ```
     ///
     /// # Errors
-    /// Fails if `prepare` does or selects an encoding other than UTF-8, if the database is corrupt
-    /// or in use, or if its file was not created by this store.
+    /// Fails if `prepare` does, sets `case_sensitive_like` or selects an encoding other than UTF-8,
+    /// if the database is corrupt or in use, or if its file was not created by this store.
     pub fn open_with(
         location: &Location,
         prepare: impl Fn(&rusqlite::Connection) -> rusqlite::Result<()> + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let dir = location.dir()?;
         let lock = DirLock::acquire(&dir)?;
-        let connector = Connector::new(dir.join(DATABASE_FILE), Arc::new(prepare));
+        let group = location.group().clone();
+        let connector = Connector::new(dir.join(DATABASE_FILE), group, Arc::new(prepare));
         let database = Mutex::new(Database::open(&connector)?);
         remove_if_exists(&dir.join(IMPORT_FILE))?;
         lock.sync()?;

@@ -8,10 +8,15 @@ use rusqlite::types::ValueRef;
 use super::recorder::TIMEOUT_HINT;
 use super::rules::MIGRATION_HINT;
 use super::sql::{self, Directive};
+use super::statement::column_names;
 use super::{Transaction, View};
 
 /// A value is copied only up to this length, which already exceeds the limit of any result.
 const MAX_VALUE_BYTES: usize = 2 << 20;
+
+const DOT_COMMAND: &str =
+    "only `sqlite3` has dot commands; list the tables with `SELECT name, sql FROM sqlite_schema`";
+const VACUUM: &str = "VACUUM is not needed, because each member returns free pages by itself";
 
 pub(super) fn query(view: &View, script: &str, result: &mut SqlResult) -> Result<(), ApplyError> {
     const WRITES: &str = "it writes, which needs `--write`";
@@ -23,7 +28,7 @@ pub(super) fn query(view: &View, script: &str, result: &mut SqlResult) -> Result
         if !statement.readonly() && statement.is_explain() == 0 {
             return Err(WRITES.into());
         }
-        result.add_table(statement.column_names().into_iter().map(str::to_owned).collect())?;
+        result.add_table(column_names(&statement))?;
         let mut rows = statement.query([])?;
         while let Some(row) = rows.next()? {
             add_row(row, result)?;
@@ -61,6 +66,9 @@ fn for_each_statement(
     mut script: &str,
     mut run: impl FnMut(&str) -> Result<(), ApplyError>,
 ) -> Result<(), ApplyError> {
+    if sql::trim_start(script).is_empty() {
+        return Err("the script has no statement".into());
+    }
     for number in 1_usize.. {
         let (text, rest) = sql::split_first(script);
         if text.is_empty() {
@@ -71,12 +79,16 @@ fn for_each_statement(
             // The whole script is one transaction anyway.
             Some(Directive::Begin | Directive::Commit) => Ok(()),
             Some(Directive::Rollback) => Err("it undoes the whole script".into()),
+            _ if text.starts_with('.') => Err(DOT_COMMAND.into()),
+            _ if sql::starts_with_any_of(text, &["vacuum"]) => Err(VACUUM.into()),
             _ => run(text),
         };
         result.map_err(|error| {
             // These hints are for the developer of the application.
             let reason = error.to_string().replace(MIGRATION_HINT, "");
             let reason = reason.replace(TIMEOUT_HINT, " (`--time-limit`)");
+            // SQLite's code adds nothing to its message.
+            let reason = reason.split(": Error code ").next().unwrap_or_default();
             format!("statement {number}, `{:.200}`: {reason}", text.trim_end())
         })?;
     }

@@ -118,7 +118,7 @@ impl Recorder {
     /// Records that the write has ended with `result`, and returns what the application gets.
     pub(super) fn end_write(&mut self, writer: &Writer, result: Result<()>) -> Result<()> {
         self.is_writing = false;
-        let Some(outcome) = writer.outcome(&result) else {
+        let Some(outcome) = writer.end_write(&result) else {
             return self.fail_on_error(writer, result);
         };
         self.encoder.add_outcome(outcome);
@@ -275,6 +275,7 @@ impl Recorder {
         if self.is_migration() {
             writer.check_foreign_keys()?;
         }
+        writer.check_indexes_on_virtual_tables()?;
         writer.check_deferred_keys()?;
         let writes = self.encoder.finish(self.call.kind, &writer.inputs.lock());
         self.check_size(writes.len())?;

@@ -255,7 +255,7 @@ impl<'a> Replay<'a> {
 
         let mut rows = statement.raw_query();
         let result = writer.run_write(sql, &mut rows).and_then(|()| skip_rows(&mut rows));
-        let actual = writer.outcome(&result);
+        let actual = writer.end_write(&result);
         match result {
             _ if actual == Some(expected) => Ok(()),
             Err(error) => Err(failed(writer, sql, error)),
@@ -296,8 +296,8 @@ impl std::error::Error for Divergence {}
 fn diverged(sql: &str, result: &str) -> io::Error {
     io::Error::other(Divergence(format!(
         "the statement `{sql:.300}` has another result than on the leader ({result}); the data, \
-         an SQL function or the version of SQLite differs. Discard no data yet: the leader may be \
-         the one that differs, which `jraft-admin status` shows"
+         an SQL function or the version of SQLite differs. If the other followers have halted \
+         too, the leader is the one that differs. See docs/tasks/state-divergence.md"
     )))
 }
 

@@ -2,6 +2,7 @@
 //!
 //! The test `refuses_statements_that_could_differ_between_members` has examples.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,12 +11,16 @@ use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::{Connection, Error, ErrorCode, Result, ffi};
 
 use super::connection::{Prepare, sql_error};
-use super::sql::{FILE_SETTINGS, is_any_of, is_setting};
+use super::sql::{self, FILE_SETTINGS, is_any_of, is_setting};
 use super::virtual_tables::MODULES;
 
 /// Follows the error about an unknown table or column.
 pub(super) const MIGRATION_HINT: &str = "; a migration runs only once, so if you have edited one, \
     raise `VERSION` and add another instead";
+/// The pragmas that have no effect while a connection is prepared. They would write statistics, or
+/// keep the store's connections from sharing the file.
+const PRAGMAS_OF_STORE: [&str; 6] =
+    ["optimize", "auto_vacuum", "incremental_vacuum", "journal_mode", "locking_mode", "query_only"];
 /// The tables that the application may not use.
 const INTERNAL_TABLES: [&str; 6] = [
     "jraft_header",
@@ -47,6 +52,9 @@ pub(super) struct Rules {
     is_migration: AtomicBool,
     /// Set while the store runs the application's `ANALYZE`, to which only the time limit applies.
     is_analyzing: AtomicBool,
+    /// The tables that may hold the settings of a full-text index, and for which an insertion has
+    /// been prepared. The update hook does not see them, because they have no row IDs.
+    config_tables: Mutex<BTreeSet<String>>,
     /// Why the last statement was refused. SQLite reports only "not authorized".
     refusal: Mutex<Option<&'static str>>,
 }
@@ -104,6 +112,10 @@ impl Rules {
         error
     }
 
+    pub(super) fn take_config_tables(&self) -> BTreeSet<String> {
+        std::mem::take(&mut *self.config_tables.lock())
+    }
+
     pub(super) fn take_refusal(&self) -> Option<&'static str> {
         self.refusal.lock().take()
     }
@@ -111,6 +123,11 @@ impl Rules {
     fn authorize(&self, context: AuthContext<'_>) -> Authorization {
         if self.is_suspended() || self.is_analyzing.load(Ordering::Relaxed) {
             return Authorization::Allow;
+        }
+        if let AuthAction::Insert { table_name } = context.action
+            && table_name.ends_with("_config")
+        {
+            self.config_tables.lock().insert(table_name.to_owned());
         }
         // This result makes SQLite delete the rows one by one, so that the update hook sees them.
         if let AuthAction::Delete { table_name: "sqlite_stat1" } = context.action {
@@ -133,11 +150,23 @@ pub(super) fn prepare_without_writes(mut db: Connection, prepare: &Prepare) -> R
     match result {
         Ok(()) => Ok(db),
         Err(error) if is_denial(&error) => Err(refused(
-            "a write, a transaction or ATTACH in the function of `Sqlite::open_with`; write in a \
-             migration instead",
+            "a write, a transaction, ATTACH or `PRAGMA case_sensitive_like` in the function of \
+             `Sqlite::open_with`; write in a migration instead, and use GLOB to match case",
         )),
         Err(error) => Err(error),
     }
+}
+
+/// Fails if `statement` could give an object the name of a table that the store creates on demand.
+/// The authorizer does not see the new name in `ALTER TABLE`.
+pub(super) fn check_names(statement: &str) -> Result<()> {
+    let is_reserved = |name| sql::has_name(statement, name);
+    if sql::changes_schema(statement)
+        && ["jraft_extensions", "jraft_sequence"].into_iter().any(is_reserved)
+    {
+        return Err(refused("the name of an internal table; choose one without `jraft_`"));
+    }
+    Ok(())
 }
 
 fn is_denial(error: &Error) -> bool {
@@ -147,14 +176,21 @@ fn is_denial(error: &Error) -> bool {
 fn authorize_preparation(context: AuthContext<'_>) -> Authorization {
     use AuthAction as Action;
     let is_allowed = match context.action {
-        // SQLite recommends this for every connection, but it would write statistics.
-        Action::Pragma { pragma_name, .. } if is_any_of(pragma_name, &["optimize"]) => {
+        // Programs often check the result of this one.
+        Action::Pragma { pragma_name, pragma_value }
+            if is_any_of(pragma_name, &["journal_mode"])
+                && pragma_value.is_none_or(|mode| is_any_of(mode, &["wal"])) =>
+        {
+            true
+        }
+        Action::Pragma { pragma_name, .. } if is_any_of(pragma_name, &PRAGMAS_OF_STORE) => {
             return Authorization::Ignore;
         }
         Action::Pragma { pragma_name, pragma_value } => {
-            let is_in_file = is_any_of(pragma_name, &FILE_SETTINGS)
-                || is_any_of(pragma_name, &["schema_version", "writable_schema"]);
-            !is_in_file || pragma_value.is_none()
+            let others = ["schema_version", "writable_schema", "case_sensitive_like"];
+            let is_refused =
+                is_any_of(pragma_name, &FILE_SETTINGS) || is_any_of(pragma_name, &others);
+            !is_refused || pragma_value.is_none()
         }
         Action::Select | Action::Read { .. } | Action::Function { .. } | Action::Recursive => true,
         // The first use of a virtual table asks for this, without writing.
@@ -191,6 +227,9 @@ fn refusal(context: AuthContext<'_>, is_migration: bool) -> Option<&'static str>
         Action::CreateVtable { module_name, .. } if !is_any_of(module_name, &MODULES) => {
             "a virtual table of this module, whose storage may differ between members; use fts5, \
              fts5vocab, rtree or rtree_i32"
+        }
+        Action::Pragma { pragma_name, .. } if is_any_of(pragma_name, &["optimize"]) => {
+            "PRAGMA optimize; run `ANALYZE` in a write instead"
         }
         Action::Pragma { pragma_name, pragma_value } if !is_allowed(pragma_name, pragma_value) => {
             "this PRAGMA; the documentation of `jraft_db::sqlite` lists those that a migration may \

@@ -151,6 +151,18 @@ pub(super) fn has_keyword(sql: &str, keyword: &str) -> bool {
     Tokens(sql).any(|token| token.eq_ignore_ascii_case(keyword))
 }
 
+/// Returns whether `name` occurs outside of comments, possibly in quotes.
+pub(super) fn has_name(sql: &str, name: &str) -> bool {
+    Tokens(sql).any(|token| unquote(token).eq_ignore_ascii_case(name))
+}
+
+/// Returns whether `statement` is a `REINDEX` or a `DROP` that is known to affect `index`.
+pub(super) fn replaces_index(statement: &str, index: &str) -> bool {
+    let is_for_all = Tokens(statement).skip(1).all(|token| token == ";");
+    starts_with_any_of(statement, &["reindex", "drop"])
+        && (is_for_all || has_name(statement, index))
+}
+
 /// Returns the functions that the definition of an index calls, or the generated columns in that of
 /// a table. The result may include other names.
 pub(super) fn derived_value_functions(definition: &str) -> Vec<&str> {
@@ -190,12 +202,16 @@ pub(super) fn condition_of(definition: &str) -> Option<&str> {
 /// A name in a statement that may refer to something that the application has registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reference<'a> {
-    Call { name: &'a str, arguments: i32 },
+    Call {
+        name: &'a str,
+        arguments: i32,
+    },
     Collation(&'a str),
-    Table(&'a str),
+    /// Any other token, which may name a table.
+    Other(&'a str),
 }
 
-/// Returns the calls, collations and tables in `statement`. The result may include other names.
+/// Returns the calls, collations and other names in `statement`. Some may be no calls after all.
 pub(super) fn references(statement: &str) -> Vec<Reference<'_>> {
     let tokens: Vec<&str> = Tokens(statement).collect();
     let is_index = tokens.iter().take(3).any(|token| token.eq_ignore_ascii_case("index"));
@@ -212,13 +228,18 @@ pub(super) fn references(statement: &str) -> Vec<Reference<'_>> {
             && !is_table
         {
             references.push(Reference::Call { name, arguments: count_arguments(arguments) });
-        } else if is_any_of(pair[0], &["from", "join"]) {
-            references.push(Reference::Table(name));
+        } else {
+            references.push(Reference::Other(name));
         }
-        // These operators call the function of the same name.
-        if is_any_of(pair[1], &["regexp", "match", "like", "glob"]) {
-            references.push(Reference::Call { name, arguments: 2 });
-        }
+
+        // An operator calls the function of the same name. `ESCAPE` adds a third argument.
+        let operator = match (pair, rest) {
+            (["-", ">"], [">", ..]) => "->>",
+            (["-", ">"], _) => "->",
+            _ if is_any_of(pair[1], &["regexp", "match", "like", "glob"]) => name,
+            _ => continue,
+        };
+        references.extend([2, 3].map(|arguments| Reference::Call { name: operator, arguments }));
     }
     references
 }

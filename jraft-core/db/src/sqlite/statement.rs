@@ -7,10 +7,10 @@ use jraft_core::store::CallKind;
 use rusqlite::fallible_streaming_iterator::FallibleStreamingIterator;
 use rusqlite::{CachedStatement, Error, Params, Result, Row};
 
-use super::parameters;
 use super::recorder::Recorder;
 use super::sql::{self, Directive};
 use super::transaction::Transaction;
+use super::{parameters, rules};
 
 /// A prepared statement of a [`Transaction`]. It behaves like [`rusqlite::Statement`].
 ///
@@ -60,6 +60,7 @@ impl<'a> Statement<'a> {
         if !is_write {
             return Ok(Self { transaction, prepared: Prepared::Read(raw) });
         }
+        rules::check_names(sql)?;
         transaction.check_read(transaction.writer().check_extensions(sql, kind))?;
         let parameters = parameters::query_for(&raw).map(|query| db.prepare_cached(&query));
         let parameters = transaction.check_read(parameters.transpose())?;
@@ -71,7 +72,7 @@ impl<'a> Statement<'a> {
         let (Prepared::Read(raw) | Prepared::Write(Write { raw, .. })) = &self.prepared else {
             return Vec::new();
         };
-        raw.column_names().into_iter().map(str::to_owned).collect()
+        column_names(raw)
     }
 
     /// Returns whether this is an `INSERT`, an `UPDATE` or a `DELETE`.
@@ -143,6 +144,11 @@ impl<'a> Statement<'a> {
         rows.end_write()?;
         Ok(has_row)
     }
+}
+
+#[allow(clippy::useless_conversion, reason = "older versions of rusqlite return a vector")]
+pub(super) fn column_names(statement: &rusqlite::Statement<'_>) -> Vec<String> {
+    statement.column_names().into_iter().map(str::to_owned).collect()
 }
 
 impl fmt::Debug for Statement<'_> {

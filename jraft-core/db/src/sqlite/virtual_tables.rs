@@ -41,6 +41,11 @@ impl VirtualTable {
         }
     }
 
+    /// Returns whether `table` holds the settings of this full-text index.
+    pub(super) fn has_settings_in(&self, table: &str) -> bool {
+        self.module == "fts5" && table.strip_prefix(&self.name) == Some("_config")
+    }
+
     /// Writes the content of the index.
     fn write_content(&self, db: &Connection, output: &mut dyn Write) -> io::Result<()> {
         let name = quote(&self.name);

@@ -38,7 +38,14 @@ const SETTINGS: &str = "
 /// code.
 const RESET_COUNTERS: &str = "REPLACE INTO main.jraft_header VALUES(-1, NULL)";
 
+/// Sets `changes()` to the parameter, and has no other effect.
+const SET_CHANGES: &str = "
+    WITH RECURSIVE n(i) AS (SELECT 1 WHERE ?1 > 0 UNION ALL SELECT i + 1 FROM n WHERE i < ?1)
+    INSERT INTO main.jraft_probe(id) SELECT 1 FROM n WHERE true
+    ON CONFLICT DO UPDATE SET parent = NULL";
+
 /// `jraft_sequence` leaves the table `sqlite_sequence`, so that every member has that table.
+/// Row 1 of `jraft_header` has the version of SQLite that has built the indexes.
 const INTERNAL_TABLES: &str = "
     BEGIN;
     CREATE TABLE jraft_sequence(id INTEGER PRIMARY KEY AUTOINCREMENT);
@@ -47,6 +54,7 @@ const INTERNAL_TABLES: &str = "
     CREATE TABLE jraft_probe(
         id INTEGER PRIMARY KEY, parent REFERENCES jraft_probe DEFERRABLE INITIALLY DEFERRED);
     INSERT INTO jraft_probe(id) VALUES(1), (2);
+    INSERT INTO jraft_header VALUES(1, sqlite_version());
     COMMIT;";
 
 #[derive(Debug)]
@@ -68,6 +76,10 @@ pub(super) struct Writer {
     needs_reload: Cell<bool>,
     /// Whether a virtual table may hold changes of the last write in memory.
     needs_flush: Cell<bool>,
+    /// The value of `changes()` at the end of the last write.
+    last_changes: Cell<u64>,
+    /// The statements of this transaction that may have rebuilt or dropped an index.
+    pub(super) index_changes: RefCell<Vec<String>>,
     /// Whether the last write has changed rows of `sqlite_stat1`.
     has_edited_statistics: Cell<bool>,
     /// `None` until it is needed, and after a change.
@@ -148,6 +160,8 @@ impl Writer {
             has_changed_schema: Cell::new(false),
             needs_reload: Cell::new(false),
             needs_flush: Cell::new(false),
+            last_changes: Cell::new(0),
+            index_changes: RefCell::default(),
             has_edited_statistics: Cell::new(false),
             schema: RefCell::new(None),
         })
@@ -210,7 +224,7 @@ impl Writer {
         self.needs_flush
             .set(schema.as_ref().is_none_or(|schema| !schema.virtual_tables.is_empty()));
         if schema.is_none() {
-            self.mark_schema_change();
+            self.before_schema_change(statement);
         }
         let is_deletion = sql::starts_with_any_of(statement, &["delete"]);
         let total_before_deletion = is_deletion.then(|| self.db.total_changes());
@@ -220,11 +234,33 @@ impl Writer {
         self.inputs.lock().start_write();
         let result = rows.next().map(|_| ());
         self.inputs.lock().end_write();
-        if self.changed_rows.lock().has_statistics && !sql::changes_schema(statement) {
-            self.has_edited_statistics.set(true);
+        self.note_changed_settings();
+        result
+    }
+
+    fn before_schema_change(&self, statement: &str) {
+        self.mark_schema_change();
+        if sql::starts_with_any_of(statement, &["reindex", "drop"]) {
+            self.index_changes.borrow_mut().push(statement.to_owned());
+        }
+        // Sorting for an index must not need memory of its size. This fails only if a migration has
+        // opened the temporary database, and then the setting is already in effect.
+        drop(self.execute_unrestricted("PRAGMA temp_store = FILE"));
+        self.has_changed_settings.set(true);
+    }
+
+    /// Notes whether the last write has changed rows that SQLite also keeps in memory, and does not
+    /// load again after a rollback: statistics, or the settings of a full-text index.
+    fn note_changed_settings(&self) {
+        let config_tables = self.rules.take_config_tables();
+        let rows = self.changed_rows.lock();
+        let Some(schema) = &rows.schema else { return };
+        let is_of_index =
+            |table: &String| schema.virtual_tables.iter().any(|owner| owner.has_settings_in(table));
+        self.has_edited_statistics.set(rows.has_statistics);
+        if rows.has_statistics || config_tables.iter().any(is_of_index) {
             self.mark_schema_change();
         }
-        result
     }
 
     /// Makes the virtual tables store the changes of the last write, and loads the statistics if it
@@ -237,6 +273,12 @@ impl Writer {
         if self.needs_flush.take() {
             self.control("SAVEPOINT jraft_flush")?;
             self.control("RELEASE jraft_flush")?;
+            // The statements of FTS5 replace the value that the next one may use.
+            let changes = self.last_changes.get();
+            if self.db.changes() != changes {
+                let set = internal(SET_CHANGES);
+                self.unrestricted(|db| db.prepare_cached(&set)?.execute([changes.cast_signed()]))?;
+            }
         }
         // An R*Tree reads its statistics when it is first used, which differs between members.
         if self.has_edited_statistics.take() {
@@ -279,15 +321,16 @@ impl Writer {
         self.rules.explain(error)
     }
 
-    /// Returns the outcome of the write that has just ended with `result`, or `None` if it has
+    /// Ends the write that has just returned `result`. Returns its outcome, or `None` if it has
     /// failed in a way that a replay could not repeat.
-    pub(super) fn outcome(&self, result: &Result<()>) -> Option<Outcome> {
+    pub(super) fn end_write(&self, result: &Result<()>) -> Option<Outcome> {
         if let Err(error) = result
             && (error.sqlite_error_code() != Some(ErrorCode::ConstraintViolation)
                 || self.db.is_autocommit())
         {
             return None;
         }
+        self.last_changes.set(self.db.changes());
         let changes = self.db.changes() as u32;
         // How far an undone statement got depends on the query plan, and does not matter.
         let is_undone = result.is_err() && changes == 0;
@@ -334,6 +377,19 @@ impl Writer {
             }
         }
         Ok(())
+    }
+
+    /// Fails if a table of a virtual table has an index, which newer versions of SQLite refuse.
+    pub(super) fn check_indexes_on_virtual_tables(&self) -> Result<()> {
+        if !self.has_changed_schema.get() || self.schema()?.virtual_tables.is_empty() {
+            return Ok(());
+        }
+        let query = "SELECT tbl_name FROM sqlite_schema WHERE type = 'index' AND sql NOT NULL
+                     AND tbl_name IN (SELECT name FROM pragma_table_list WHERE type = 'shadow')";
+        match self.unrestricted(|db| dump::strings(db, query, []))?.pop() {
+            Some(table) => Err(refused(&format!("table {table} may not be indexed"))),
+            None => Ok(()),
+        }
     }
 
     /// Checks all rows, because a migration runs without enforcement. A key whose parent table does
@@ -387,10 +443,6 @@ impl Writer {
         self.control("COMMIT")
     }
 
-    pub(super) const fn has_changed_schema(&self) -> bool {
-        self.has_changed_schema.get()
-    }
-
     /// Makes everything fail until the next [`reset`](Self::reset).
     pub(super) fn abort(&self) {
         self.state.set(State::Aborted);
@@ -419,6 +471,7 @@ impl Writer {
         self.replace_deadline(None);
         self.discard_flush();
         self.retained.take();
+        self.index_changes.take();
         if !self.db.is_autocommit() {
             self.control("ROLLBACK")?;
         }

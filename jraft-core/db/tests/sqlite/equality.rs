@@ -52,7 +52,7 @@ enum Step {
     /// A statement that depends on a plan, or changes the plans.
     Planned(String),
     /// A savepoint, and whether it is kept.
-    Savepoint(Vec<Step>, bool),
+    Savepoint(Vec<Self>, bool),
 }
 
 fn words(rng: &mut Rng) -> String {
@@ -86,7 +86,7 @@ fn planned_statement(rng: &mut Rng) -> String {
     let number = rng.u32(..3);
     let log =
         |query: &str| format!("INSERT INTO log SELECT group_concat(id) FROM ({query} LIMIT 9)");
-    match rng.u32(..20) {
+    match rng.u32(..21) {
         0..=3 => {
             log(&format!("SELECT id FROM items WHERE a IN (0, 1, 2) AND b IN (0, 1, {number})"))
         }
@@ -102,6 +102,7 @@ fn planned_statement(rng: &mut Rng) -> String {
         16 => "DELETE FROM sqlite_stat1".to_owned(),
         17 => format!("UPDATE sqlite_stat1 SET stat = '9999 9999' WHERE rowid % 3 = {number}"),
         18 => "INSERT INTO notes(notes, rank) VALUES('merge', 8)".to_owned(),
+        19 => format!("INSERT INTO search(search, rank) VALUES('rank', 'bm25({number})')"),
         _ => "INSERT INTO search(search) VALUES('optimize')".to_owned(),
     }
 }

@@ -42,17 +42,24 @@ fn second_release(db: &Connection) -> rusqlite::Result<()> {
     with_function("twice", |number| number * 2)(db)?;
     db.create_scalar_function("half", 2, flags, |_| Ok(0))?;
     db.create_scalar_function("regexp", 2, flags, |_| Ok(true))?;
+    db.create_scalar_function("like", 3, flags, |_| Ok(true))?;
+    db.create_scalar_function("->>", 2, flags, |_| Ok(true))?;
+    rusqlite::vtab::array::load_module(db)?;
     db.create_collation("reverse", |left, right| right.cmp(left))
 }
 
 #[test]
 fn new_function_or_collation_cannot_write_before_next_migration() {
-    const NEW_WRITES: [(&str, &str); 6] = [
+    const NEW_WRITES: [(&str, &str); 10] = [
         ("twice()", "INSERT INTO t VALUES(twice(1))"),
         ("twice()", "DELETE FROM t WHERE 0 AND twice(a)"),
         ("twice()", "CREATE TABLE u(a CHECK(twice(a) > 0))"),
         ("half()", "INSERT INTO t VALUES(half(max(1, 2), 3))"),
         ("regexp()", "DELETE FROM t WHERE a REGEXP 'x'"),
+        ("like()", "DELETE FROM t WHERE a LIKE 'x' ESCAPE '!'"),
+        ("->>()", "DELETE FROM t WHERE '{}' ->> 'a'"),
+        ("rarray()", "INSERT INTO t SELECT value FROM t, rarray"),
+        ("rarray()", "INSERT INTO t SELECT value FROM main.rarray"),
         ("collation reverse", "INSERT INTO t SELECT a FROM t ORDER BY a COLLATE reverse"),
     ];
     let leader = Member::prepared(with_function("half", |number| number / 2));
@@ -98,6 +105,7 @@ fn prepare_cannot_write() {
         "PRAGMA user_version = 1",
         "CREATE TEMP TRIGGER clear AFTER INSERT ON t BEGIN DELETE FROM t; END",
         "ATTACH ':memory:' AS other",
+        "PRAGMA case_sensitive_like = ON",
     ] {
         member = member.restart(move |db| db.execute_batch(sql).or(Ok(())));
         assert!(member.export() == export, "{sql}");
@@ -107,5 +115,19 @@ fn prepare_cannot_write() {
             Sqlite::open_with(&location(&dir), move |db| db.execute_batch(sql)).unwrap_err();
         assert_contains(error, "write in a migration instead");
         member = Member { store: Sqlite::open(&location(&dir)).unwrap(), dir };
+    }
+}
+
+#[test]
+fn pragmas_of_prepare_keep_database_readable() {
+    for pragma in [
+        "auto_vacuum = FULL",
+        "journal_mode = DELETE",
+        "locking_mode = EXCLUSIVE",
+        "query_only = 1",
+    ] {
+        let member = Member::prepared(move |db| db.execute_batch(&format!("PRAGMA {pragma}")));
+        member.migrate("CREATE TABLE t(a); INSERT INTO t VALUES(1)").expect(pragma);
+        assert_eq!(member.text("SELECT a FROM t"), "1", "{pragma}");
     }
 }

@@ -42,7 +42,9 @@ fn refuses_statements_that_could_differ_between_members() {
         ("temporary", "CREATE TEMP TABLE u(a); CREATE TABLE temp.u(a)"),
         ("use fts5", "CREATE VIRTUAL TABLE u USING fts4(a); CREATE VIRTUAL TABLE u USING dbstat"),
         ("internal", "INSERT INTO t SELECT * FROM pragma_data_version"),
-        ("internal", "CREATE TABLE jraft_extensions(key)"),
+        ("internal", "CREATE TABLE jraft_extensions(key); CREATE INDEX jraft_extensions ON t(a)"),
+        ("internal", "ALTER TABLE t RENAME TO [JRAFT_extensions]"),
+        ("fts5_locale()", "INSERT INTO t VALUES(fts5_locale('en', 'text'))"),
         ("internal", "SELECT count(*) FROM JRAFT_HEADER; DROP TABLE jraft_header"),
         ("VACUUM", "VACUUM"),
         ("row ID", "INSERT INTO t(rowid) VALUES(9223372036854775807)"),
@@ -53,6 +55,25 @@ fn refuses_statements_that_could_differ_between_members() {
     }
     let db = member.store.begin().unwrap();
     assert_contains(db.execute("DELETE FROM t", []).unwrap_err(), "only within");
+}
+
+/// A new version of SQLite must not add such a function unnoticed.
+#[test]
+fn every_function_that_is_not_deterministic_is_known() {
+    let replaced = "current_date current_time current_timestamp random randomblob";
+    let refused = "total_changes sqlite_version sqlite_source_id sqlite_compileoption_get \
+                   sqlite_compileoption_used fts5_locale fts3_tokenizer";
+    let same_on_all_members = "changes last_insert_rowid sqlite_log load_extension fts5 \
+        fts5_insttoken fts5_get_locale match bm25 highlight snippet offsets matchinfo optimize \
+        rtreecheck rtreedepth rtreenode";
+    let known = [replaced, refused, same_on_all_members].join(" ");
+
+    let plain = rusqlite::Connection::open_in_memory().unwrap();
+    let query = "SELECT group_concat(DISTINCT name) FROM pragma_function_list
+                 WHERE type = 's' AND NOT flags & 0x800";
+    for name in text(&plain, query).split(',') {
+        assert!(known.split(' ').any(|known| known == name), "{name}");
+    }
 }
 
 #[test]

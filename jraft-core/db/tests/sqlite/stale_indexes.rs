@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 
 use jraft_core::store::Store;
 use jraft_db::sqlite::Sqlite;
+use jraft_db::sqlite::rusqlite::Connection;
 
 use super::{Member, with_function};
 use crate::support::assert_contains;
@@ -35,10 +36,27 @@ fn hash_check_reports_stale_indexes_until_they_are_rebuilt() {
     let reindex = r#"REINDEX "by_bucket"; REINDEX "only low";"#;
     assert_contains(member.store.problems().concat(), reindex);
 
+    member.execute("ANALYZE; CREATE TABLE v(a); DROP TABLE v; REINDEX by_bucket").unwrap();
+    assert_contains(member.store.problems().concat(), r#"-g g sql --write 'REINDEX "only low";'"#);
     member.execute(reindex).unwrap();
     assert!(member.store.problems().is_empty());
     Sqlite::verify(&member.store.view().unwrap()).unwrap();
     assert!(member.store.problems().is_empty());
+}
+
+#[test]
+fn first_start_with_another_version_of_sqlite_rebuilds_indexes() {
+    let member = first_release();
+    member.migrate("ALTER TABLE t ADD c AS (bucket(a)); CREATE INDEX on_column ON t(c)").unwrap();
+    member.migrate("CREATE INDEX on_expression ON t(bucket(a))").unwrap();
+    let file = Connection::open(member.file("state.sqlite")).unwrap();
+    let set_version = "UPDATE jraft_header SET value = '3.0.0' WHERE value = sqlite_version()";
+    assert_eq!(file.execute(set_version, []).unwrap(), 1);
+    drop(file);
+
+    let member = member.restart(with_function("bucket", |number| (number + 5) / 10));
+    Sqlite::verify(&member.store.view().unwrap()).unwrap();
+    assert_eq!(member.store.problems(), [""; 0]);
 }
 
 #[test]

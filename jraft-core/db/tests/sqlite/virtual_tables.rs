@@ -72,10 +72,37 @@ fn hash_compares_content_of_indexes_instead_of_their_layout() {
     }
 }
 
+/// SQLite up to 3.54 would keep it.
+#[test]
+fn setting_of_failed_command_has_no_effect() {
+    let member = Member::with_schema(&format!("{SCHEMA}; CREATE TABLE log(n)"));
+    let set_rank = "INSERT INTO search(search, rank) VALUES('rank', 'bm25(0.0)'); SELECT missing";
+    for _ in 0..2 {
+        member.execute(set_rank).unwrap_err();
+        let count = "INSERT INTO log SELECT count(*) FROM search('two') WHERE rank < 0";
+        member.execute(count).unwrap();
+    }
+    assert_eq!(member.text("SELECT group_concat(n) FROM log"), "2,2");
+}
+
+#[test]
+fn next_statement_sees_changes_of_write_to_full_text_index() {
+    let member = Member::with_schema(&format!("{SCHEMA}; CREATE TABLE log(seen)"));
+    let sql = "INSERT INTO search VALUES('x'), ('y'), ('z');
+               INSERT INTO log VALUES(changes() || ' ' || last_insert_rowid())";
+    member.execute(sql).unwrap();
+    assert_eq!(member.text("SELECT seen FROM log"), "3 5");
+}
+
 #[test]
 fn only_the_module_writes_to_its_tables() {
     let member = Member::with_schema(SCHEMA);
-    for sql in ["DELETE FROM search_data", "DELETE FROM boxes_node", "DROP TABLE search_idx"] {
+    for sql in [
+        "DELETE FROM search_data",
+        "DELETE FROM boxes_node",
+        "DROP TABLE search_idx",
+        "CREATE INDEX i ON search_docsize(sz)",
+    ] {
         assert_contains(member.execute(sql).unwrap_err(), "may not be");
     }
     let temporary = "CREATE VIRTUAL TABLE temp.other USING fts5(text)";

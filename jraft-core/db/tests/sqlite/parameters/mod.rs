@@ -152,12 +152,8 @@ fn write_with_pointer_fails_its_call() {
         &|db| db.prepare(&returning)?.query([one_to_three()]).map(drop),
         &|db| db.prepare(&returning)?.query_map([one_to_three()], |_| Ok(())).map(drop),
         &|db| db.prepare(&returning)?.exists([one_to_three()]).map(drop),
-        &|db| db.savepoint(|| db.execute(INSERT, named_params! {"?1": one_to_three()})).map(drop),
+        &|db| db.savepoint(|| db.execute(INSERT, [one_to_three()])).map(drop),
         &|db| db.execute("CREATE TABLE u AS SELECT * FROM rarray(?)", [one_to_three()]).map(drop),
-        &|db| {
-            let values = (1..=MANY).map(|number| (number == MANY).then(one_to_three));
-            db.execute(&insert_many(), params_from_iter(values)).map(drop)
-        },
     ]);
 }
 

@@ -5,9 +5,9 @@ use std::cell::Cell;
 use std::ffi::c_void;
 
 use jraft_db::sqlite::rusqlite::types::Assign;
-use jraft_db::sqlite::rusqlite::{Result, ToSql};
+use jraft_db::sqlite::rusqlite::{Result, ToSql, named_params, params_from_iter};
 
-use super::{INSERT, assert_pointers_fail_their_calls, compare};
+use super::{INSERT, MANY, assert_pointers_fail_their_calls, compare, insert_many};
 
 /// A parameter whose conversion runs a closure.
 struct Computed<F>(F);
@@ -41,8 +41,13 @@ fn c_string_is_stored_as_on_plain_sqlite() {
 
 #[test]
 fn write_with_pointer_of_any_type_fails_its_call() {
+    let raw_pointer = (std::ptr::null_mut::<c_void>(), c"");
     assert_pointers_fail_their_calls(&[
         &|db| db.prepare(INSERT)?.insert([(Box::new(1), c"another type")]).map(drop),
-        &|db| db.execute(INSERT, [(std::ptr::null_mut::<c_void>(), c"")]).map(drop),
+        &|db| db.execute(INSERT, named_params! {"?1": raw_pointer}).map(drop),
+        &|db| {
+            let values = (1..=MANY).map(|number| (number == MANY).then_some(raw_pointer));
+            db.execute(&insert_many(), params_from_iter(values)).map(drop)
+        },
     ]);
 }
