@@ -10,9 +10,9 @@ use std::io;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, Result};
 
-use super::connection::{Connector, io_error, pragma};
+use super::connection::{BUSY_TIMEOUT, Connector, pragma};
 use super::dump::{self, Table};
-use super::writer::BUSY_TIMEOUT;
+use super::errors::io_error;
 
 /// The size of the rows that one transaction rewrites.
 const BATCH_BYTES: usize = 512 << 10;

@@ -11,13 +11,13 @@ use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension};
 
 use super::compaction::{self, Compaction};
-use super::connection::{Connector, io_error, is_caused_by, pragma};
+use super::connection::{BUSY_TIMEOUT, Connector, pragma};
+use super::errors::{io_error, is_caused_by, refused};
 use super::integrity;
 use super::recording::Divergence;
-use super::rules::refused;
 use super::transaction::Transaction;
 use super::view::Readers;
-use super::writer::{self, BUSY_TIMEOUT, Writer};
+use super::writer::{self, Writer};
 
 pub(crate) const DATABASE_FILE: &str = "state.sqlite";
 pub(super) const WAL_FILE: &str = "state.sqlite-wal";

@@ -15,7 +15,8 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ErrorCode, Params, Statement};
 
 use super::bindable::bindable;
-use super::connection::{io_error, pragma, sql_error};
+use super::connection::pragma;
+use super::errors::{io_error, sql_error};
 use super::{sql, statistics};
 use crate::files::{check_format, read_array, read_field, write_field};
 

@@ -15,7 +15,7 @@ use rusqlite::types::Value;
 use rusqlite::{Connection, Result};
 
 use super::dump;
-use super::rules::refused;
+use super::errors::refused;
 use super::sql::{self, Reference};
 
 /// The number of arguments of a function that takes any number.

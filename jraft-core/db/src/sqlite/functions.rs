@@ -12,8 +12,7 @@ use rusqlite::types::{FromSql, Value, ValueRef};
 use rusqlite::{Connection, Result, params_from_iter};
 
 use super::bindable::bindable;
-use super::connection::sql_error;
-use super::rules::refused;
+use super::errors::{refused, sql_error};
 use super::sql::is_any_of;
 
 const USE_COMMAND: &str = "put the value into the command";

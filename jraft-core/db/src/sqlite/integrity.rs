@@ -11,10 +11,10 @@ use jraft_core::GroupId;
 use parking_lot::Mutex;
 use rusqlite::{Connection, ErrorCode};
 
-use super::connection::{Connector, MissingIndexEntry, corruption, io_error, is_caused_by};
+use super::connection::{BUSY_TIMEOUT, Connector};
 use super::dump::{self, quote};
+use super::errors::{MissingIndexEntry, corruption, io_error, is_caused_by};
 use super::sql;
-use super::writer::BUSY_TIMEOUT;
 
 /// A stale index causes a message for each row, and must not hide the other indexes.
 const CHECK: &str = "PRAGMA main.integrity_check(1000000)";

@@ -7,7 +7,7 @@
 use rusqlite::functions::FunctionFlags;
 use rusqlite::{Connection, Result, Statement};
 
-use super::rules::refused;
+use super::errors::refused;
 
 /// A row of `VALUES` has at most this many parameters, because SQLite limits the columns.
 const MAX_PARAMETERS_IN_ROW: usize = 1000;

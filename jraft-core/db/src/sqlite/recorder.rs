@@ -7,9 +7,8 @@ use jraft_core::store::{Call, CallKind, Recording};
 use rusqlite::{Error, ErrorCode, Result, Rows, Statement};
 
 use super::bindable::bindable;
-use super::connection::{is_fault, sql_error};
+use super::errors::{is_fault, refused, sql_error};
 use super::recording::Encoder;
-use super::rules::refused;
 use super::sql::{self, Directive};
 use super::writer::Writer;
 use crate::deadline::Deadline;

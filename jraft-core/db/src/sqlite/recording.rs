@@ -26,8 +26,8 @@ use jraft_core::store::CallKind;
 use rusqlite::types::ValueRef;
 use rusqlite::{Error, Result};
 
-use super::connection::{io_error, is_fault};
 use super::dump;
+use super::errors::{io_error, is_fault};
 use super::functions::Inputs;
 use super::rules::MIGRATION_HINT;
 use super::sql::Directive;

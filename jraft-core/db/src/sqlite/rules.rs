@@ -8,19 +8,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
-use rusqlite::{Connection, Error, ErrorCode, Result, ffi};
+use rusqlite::{Connection, Error, Result};
 
-use super::connection::{Prepare, sql_error};
-use super::sql::{self, FILE_SETTINGS, is_any_of, is_setting};
+use super::errors::{refused, sql_error};
+use super::sql::{self, is_any_of, is_setting};
 use super::virtual_tables::MODULES;
 
 /// Follows the error about an unknown table or column.
 pub(super) const MIGRATION_HINT: &str = "; a migration runs only once, so if you have edited one, \
     raise `VERSION` and add another instead";
-/// The pragmas that have no effect while a connection is prepared. They would write statistics, or
-/// keep the store's connections from sharing the file.
-const PRAGMAS_OF_STORE: [&str; 6] =
-    ["optimize", "auto_vacuum", "incremental_vacuum", "journal_mode", "locking_mode", "query_only"];
 /// The tables that the application may not use.
 const INTERNAL_TABLES: [&str; 6] = [
     "jraft_header",
@@ -140,23 +136,6 @@ impl Rules {
     }
 }
 
-/// Runs the application's function that prepares `db`. It runs whenever one member opens a
-/// connection, so anything that it wrote would exist only there.
-#[allow(unused_mut, reason = "only newer versions of rusqlite need it")]
-pub(super) fn prepare_without_writes(mut db: Connection, prepare: &Prepare) -> Result<Connection> {
-    db.authorizer(Some(authorize_preparation))?;
-    let result = prepare(&db);
-    db.authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
-    match result {
-        Ok(()) => Ok(db),
-        Err(error) if is_denial(&error) => Err(refused(
-            "a write, a transaction, ATTACH or `PRAGMA case_sensitive_like` in the function of \
-             `Sqlite::open_with`; write in a migration instead, and use GLOB to match case",
-        )),
-        Err(error) => Err(error),
-    }
-}
-
 /// Fails if `statement` could give an object the name of a table that the store creates on demand.
 /// The authorizer does not see the new name in `ALTER TABLE`.
 pub(super) fn check_names(statement: &str) -> Result<()> {
@@ -169,46 +148,10 @@ pub(super) fn check_names(statement: &str) -> Result<()> {
     Ok(())
 }
 
-fn is_denial(error: &Error) -> bool {
-    error.sqlite_error_code() == Some(ErrorCode::AuthorizationForStatementDenied)
-}
-
-fn authorize_preparation(context: AuthContext<'_>) -> Authorization {
-    use AuthAction as Action;
-    let is_allowed = match context.action {
-        // Programs often check the result of this one.
-        Action::Pragma { pragma_name, pragma_value }
-            if is_any_of(pragma_name, &["journal_mode"])
-                && pragma_value.is_none_or(|mode| is_any_of(mode, &["wal"])) =>
-        {
-            true
-        }
-        Action::Pragma { pragma_name, .. } if is_any_of(pragma_name, &PRAGMAS_OF_STORE) => {
-            return Authorization::Ignore;
-        }
-        Action::Pragma { pragma_name, pragma_value } => {
-            let others = ["schema_version", "writable_schema", "case_sensitive_like"];
-            let is_refused =
-                is_any_of(pragma_name, &FILE_SETTINGS) || is_any_of(pragma_name, &others);
-            !is_refused || pragma_value.is_none()
-        }
-        Action::Select | Action::Read { .. } | Action::Function { .. } | Action::Recursive => true,
-        // The first use of a virtual table asks for this, without writing.
-        Action::Update { table_name: "sqlite_master", .. } => true,
-        _ => false,
-    };
-    if is_allowed { Authorization::Allow } else { Authorization::Deny }
-}
-
 /// Marks a statement of the store, so that the application does not find it already authorized in
 /// the cache. The leading comments of the application's statements are removed.
 pub(super) fn internal(sql: &str) -> String {
     ["/* jraft */", sql].concat()
-}
-
-pub(super) fn refused(reason: &str) -> Error {
-    let message = format!("not allowed in a replicated database: {reason}");
-    Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_AUTH), Some(message))
 }
 
 fn refusal(context: AuthContext<'_>, is_migration: bool) -> Option<&'static str> {

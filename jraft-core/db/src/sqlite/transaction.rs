@@ -9,7 +9,7 @@ use jraft_core::store::{Call, Recording};
 use parking_lot::Mutex;
 use rusqlite::{Params, Result, Row};
 
-use super::connection::{io_error, sql_error};
+use super::errors::{io_error, sql_error};
 use super::recorder::Recorder;
 use super::sql;
 use super::statement::Statement;

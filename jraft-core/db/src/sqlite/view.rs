@@ -9,7 +9,8 @@ use jraft_core::store::Interrupt;
 use parking_lot::Mutex;
 use rusqlite::{CachedStatement, Connection, Params, Result, Row};
 
-use super::connection::{Connector, io_error};
+use super::connection::Connector;
+use super::errors::io_error;
 use super::integrity::Integrity;
 use super::rules::Rules;
 use super::{sql, virtual_tables};

@@ -8,8 +8,8 @@ use std::io::{self, Write};
 
 use rusqlite::{Connection, Result};
 
-use super::connection::io_error;
 use super::dump::{self, quote};
+use super::errors::io_error;
 use super::sql;
 
 /// The modules that keep all their data in ordinary tables, or have none.

@@ -3,29 +3,29 @@
 //! A replay must find the connection as the leader's call did. Each call therefore starts from the
 //! same state, whatever ran on the connection before.
 
+mod checks;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use jraft_core::GroupTime;
 use jraft_core::store::CallKind;
 use parking_lot::Mutex;
 use rusqlite::config::DbConfig;
 use rusqlite::hooks::Action;
-use rusqlite::{Connection, Error, ErrorCode, Result, Rows, StatementStatus};
+use rusqlite::{Connection, Error, ErrorCode, Result, Rows};
 
-use super::connection::{is_stale_virtual_table, pragma, sql_error};
+use super::connection::{BUSY_TIMEOUT, pragma};
+use super::errors::{is_stale_virtual_table, sql_error};
 use super::extensions::{self, Extensions};
 use super::functions::{Inputs, mix};
-use super::integrity::overfull_partial_indexes;
 use super::retained::Retained;
-use super::rules::{Rules, internal, refused};
+use super::rules::{Rules, internal};
 use super::schema::Schema;
 use super::{dump, parameters, sql, statistics};
 use crate::deadline::Deadline;
 
-pub(super) const BUSY_TIMEOUT: Duration = Duration::from_millis(20);
 /// How many instructions SQLite executes between two checks of the deadline.
 const DEADLINE_CHECK_INTERVAL: i32 = 100;
 
@@ -206,17 +206,6 @@ impl Writer {
         self.db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_enforced).map(|_| ())
     }
 
-    /// Fails if the write `statement` names an [extension](extensions) that it may not use.
-    pub(super) fn check_extensions(&self, statement: &str, kind: CallKind) -> Result<()> {
-        match kind {
-            _ if self.extensions.is_empty() => Ok(()),
-            CallKind::Command => self.schema()?.forbidden.check(statement),
-            CallKind::Migration | CallKind::Conversion => {
-                self.extensions.forbidden(&self.extensions.keys()).check(statement)
-            }
-        }
-    }
-
     /// Runs the write `statement` up to its first row. SQLite makes all changes in that step.
     pub(super) fn run_write(&self, statement: &str, rows: &mut Rows<'_>) -> Result<()> {
         self.flush()?;
@@ -336,95 +325,6 @@ impl Writer {
         let is_undone = result.is_err() && changes == 0;
         let row_id_hash = if is_undone { 0 } else { self.changed_rows.lock().hash as u32 };
         Some(Outcome { is_success: result.is_ok(), changes, row_id_hash })
-    }
-
-    /// Fails if the last write has stored something that the authorizer could not refuse.
-    pub(super) fn check_write(&self) -> Result<()> {
-        if self.changed_rows.lock().has_max_row_id {
-            let max = i64::MAX;
-            return Err(refused(&format!("the row ID {max}, after which IDs are random")));
-        }
-        if self.has_only_deleted() { Ok(()) } else { self.check_derived_dates() }
-    }
-
-    /// Computes all virtual columns, as an import does. `ADD COLUMN` accepts an expression that
-    /// fails for an existing row.
-    pub(super) fn check_virtual_columns(&self) -> Result<()> {
-        self.inputs.lock().start_write();
-        let result = self.unrestricted(dump::compute_virtual_columns);
-        self.inputs.lock().end_write();
-        result?;
-        self.check_derived_dates()
-    }
-
-    /// Fails if a new column has changed the meaning of an index, which every member would later
-    /// report as stale. SQLite reads `"word"` as a string only while no column has that name.
-    pub(super) fn check_indexes_with_quotes(&self) -> Result<()> {
-        // These are the partial indexes, and those on an expression, whose column number is -2.
-        let tables = r#"
-            SELECT DISTINCT tbl_name FROM sqlite_schema AS s WHERE type = 'index' AND sql LIKE '%"%'
-            AND (sql LIKE '%where%' OR -2 IN (SELECT cid FROM pragma_index_xinfo(s.name)))"#;
-        let problems =
-            "SELECT * FROM pragma_integrity_check(?1) WHERE integrity_check LIKE '% index %'";
-        for table in self.unrestricted(|db| dump::strings(db, tables, []))? {
-            let mut found = self.unrestricted(|db| overfull_partial_indexes(db, Some(&table)))?;
-            found.extend(self.unrestricted(|db| dump::strings(db, problems, [table]))?);
-            if let Some(problem) = found.pop() {
-                return Err(sql_error(format!(
-                    "an index no longer matches its table ({problem}); if it has a string in \
-                     double quotes, create it again with single quotes"
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    /// Fails if a table of a virtual table has an index, which newer versions of SQLite refuse.
-    pub(super) fn check_indexes_on_virtual_tables(&self) -> Result<()> {
-        if !self.has_changed_schema.get() || self.schema()?.virtual_tables.is_empty() {
-            return Ok(());
-        }
-        let query = "SELECT tbl_name FROM sqlite_schema WHERE type = 'index' AND sql NOT NULL
-                     AND tbl_name IN (SELECT name FROM pragma_table_list WHERE type = 'shadow')";
-        match self.unrestricted(|db| dump::strings(db, query, []))?.pop() {
-            Some(table) => Err(refused(&format!("table {table} may not be indexed"))),
-            None => Ok(()),
-        }
-    }
-
-    /// Checks all rows, because a migration runs without enforcement. A key whose parent table does
-    /// not exist is skipped: histories often drop a table in one migration, and its keys later.
-    pub(super) fn check_foreign_keys(&self) -> Result<()> {
-        let query = "SELECT * FROM pragma_foreign_key_check
-                     WHERE lower(parent) IN (SELECT lower(name) FROM sqlite_schema) LIMIT 1";
-        let Some(table) = self.unrestricted(|db| dump::strings(db, query, []))?.pop() else {
-            return Ok(());
-        };
-        Err(sql_error(format!(
-            "a row of table {table} violates a foreign key; a migration enforces them, and runs \
-             their actions, only after `PRAGMA foreign_keys = ON`"
-        )))
-    }
-
-    /// Fails if a commit would, because of a deferred foreign key.
-    ///
-    /// SQLite counts those violations, but only unsafe code can read the counter. An insertion into
-    /// a parent table reveals it: SQLite scans for orphans only if the counter is not zero.
-    pub(super) fn check_deferred_keys(&self) -> Result<()> {
-        if !self.has_changed_schema.get() && !self.schema()?.has_deferred_keys {
-            return Ok(());
-        }
-        let scanned_rows = self.unrestricted(|db| -> Result<i32> {
-            let mut insert =
-                db.prepare_cached(&internal("INSERT INTO jraft_probe(id) VALUES(3)"))?;
-            insert.execute([])?;
-            Ok(insert.reset_status(StatementStatus::FullscanStep))
-        })?;
-        self.control("DELETE FROM jraft_probe WHERE id = 3")?;
-        if scanned_rows > 0 {
-            return Err(sql_error("FOREIGN KEY constraint failed: a deferred key is violated"));
-        }
-        Ok(())
     }
 
     pub(super) fn roll_back_to(&self, savepoint: &str) -> Result<()> {
@@ -548,14 +448,6 @@ impl Writer {
         self.control(RESET_COUNTERS)
     }
 
-    /// Returns whether the last write was a `DELETE` whose triggers and foreign keys stored no row.
-    /// The update hook does not see a table without row IDs, but `total_changes()` counts it.
-    fn has_only_deleted(&self) -> bool {
-        let rows = self.changed_rows.lock();
-        let Some(total_before) = rows.total_before_deletion else { return false };
-        [self.db.changes(), rows.deleted_count].contains(&(self.db.total_changes() - total_before))
-    }
-
     fn restore_settings(&self) -> Result<()> {
         self.rules.set_migration(false);
         // A command must not find the statements that were authorized for the migration.
@@ -563,22 +455,6 @@ impl Writer {
         // Turning `defer_foreign_keys` off also resets the counter of deferred violations.
         self.execute_unrestricted(&self.default_settings)?;
         self.set_foreign_keys(true)
-    }
-
-    /// SQLite's own date functions refuse `'now'` in an index or a generated column, whose values
-    /// must never change. The replacements cannot see their caller, so this check is stricter.
-    fn check_derived_dates(&self) -> Result<()> {
-        let functions = self.inputs.lock().functions_with_now();
-        if functions.is_empty() {
-            return Ok(());
-        }
-        let Some(name) = functions.first_common(self.schema()?.derived_dates) else {
-            return Ok(());
-        };
-        Err(refused(&format!(
-            "{name}() of 'now' in a write, because an index or a generated column calls {name}(); \
-             pass CURRENT_TIMESTAMP instead"
-        )))
     }
 
     fn schema(&self) -> Result<Arc<Schema>> {

@@ -1,0 +1,106 @@
+//! Creates the errors of the application's SQL, and distinguishes them from faults of the database.
+
+use std::{fmt, io};
+
+use rusqlite::{Error, ErrorCode, ffi};
+
+/// The error numbers `ENFILE` and `EMFILE`.
+const TOO_MANY_OPEN_FILES: [i32; 2] = [23, 24];
+
+/// Creates the error for a statement that the store does not allow.
+pub(super) fn refused(reason: &str) -> Error {
+    let message = format!("not allowed in a replicated database: {reason}");
+    Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_AUTH), Some(message))
+}
+
+/// Creates an error that the application's SQL has caused.
+pub(super) fn sql_error(message: impl Into<String>) -> Error {
+    Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), Some(message.into()))
+}
+
+/// Returns whether this member's database has failed, as opposed to the application's SQL.
+pub(super) fn is_fault(error: &Error) -> bool {
+    if is_stale_virtual_table(error) {
+        return false;
+    }
+    matches!(
+        error.sqlite_error_code(),
+        Some(
+            ErrorCode::CannotOpen
+                | ErrorCode::DatabaseBusy
+                | ErrorCode::DatabaseCorrupt
+                | ErrorCode::DiskFull
+                | ErrorCode::FileLockingProtocolFailed
+                | ErrorCode::InternalMalfunction
+                | ErrorCode::NoLargeFileSupport
+                | ErrorCode::NotADatabase
+                | ErrorCode::OutOfMemory
+                | ErrorCode::PermissionDenied
+                | ErrorCode::ReadOnly
+                | ErrorCode::SystemIoFailure
+        )
+    )
+}
+
+/// Returns whether a full-text or R*Tree index has found itself inconsistent. Its data consists of
+/// replicated rows, so all members would find the same.
+pub(super) fn is_stale_virtual_table(error: &Error) -> bool {
+    extended_code(error) == Some(ffi::SQLITE_CORRUPT_VTAB)
+}
+
+/// The error of a statement that has not found the entry of a row in an index.
+#[derive(Debug)]
+pub(super) struct MissingIndexEntry;
+
+impl fmt::Display for MissingIndexEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an index lacks the entry of a row; do its functions always return the same?")
+    }
+}
+
+impl std::error::Error for MissingIndexEntry {}
+
+/// Returns whether `error` wraps an error of type `E`.
+pub(super) fn is_caused_by<E: std::error::Error + 'static>(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.is::<E>())
+}
+
+pub(super) fn io_error(error: Error) -> io::Error {
+    match extended_code(&error) {
+        Some(ffi::SQLITE_CORRUPT_VTAB) => io::Error::other(error),
+        Some(ffi::SQLITE_CORRUPT_INDEX) => {
+            io::Error::new(io::ErrorKind::InvalidData, MissingIndexEntry)
+        }
+        Some(ffi::SQLITE_FULL | ffi::SQLITE_IOERR_SHMSIZE) => io::ErrorKind::StorageFull.into(),
+        Some(code) if matches!(code & 0xff, ffi::SQLITE_CORRUPT | ffi::SQLITE_NOTADB) => {
+            corruption(&error.to_string())
+        }
+        Some(ffi::SQLITE_IOERR_CORRUPTFS) => corruption(&error.to_string()),
+        _ => io::Error::other(error),
+    }
+}
+
+fn extended_code(error: &Error) -> Option<i32> {
+    error.sqlite_error().map(|error| error.extended_code.into())
+}
+
+pub(super) fn corruption(symptom: &str) -> io::Error {
+    let remedy = "move its directory aside and restart, to get a snapshot from the leader";
+    io::Error::new(io::ErrorKind::InvalidData, format!("{symptom}; {remedy}"))
+}
+
+/// Reports an error that passes by itself as a busy resource, after which the library retries.
+///
+/// These are a lack of file descriptors, which SQLite reports as a file that it cannot open, a lack
+/// of a directory for temporary files, and a lock that another process holds.
+pub(super) fn retry_if_transient(error: io::Error) -> io::Error {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>());
+    let is_transient = match cause.and_then(extended_code) {
+        Some(ffi::SQLITE_IOERR_GETTEMPPATH) => true,
+        Some(code) => {
+            matches!(code & 0xff, ffi::SQLITE_CANTOPEN | ffi::SQLITE_BUSY | ffi::SQLITE_PROTOCOL)
+        }
+        None => error.raw_os_error().is_some_and(|code| TOO_MANY_OPEN_FILES.contains(&code)),
+    };
+    if is_transient { io::Error::new(io::ErrorKind::ResourceBusy, error) } else { error }
+}
