@@ -62,6 +62,7 @@ impl Position {
         Ok(Self { id: LogId::new(LogIndex(index), Term(term)), history_id, group_hash })
     }
 
+    #[cfg(feature = "wal")]
     pub(crate) const fn history_id(self) -> u64 {
         self.history_id
     }
