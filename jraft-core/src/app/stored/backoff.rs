@@ -11,7 +11,7 @@ const MAX_DELAY: Duration = Duration::from_secs(60);
 
 /// Delays the calls of a function that keeps aborting its transaction, for example at the time
 /// limit. Every command would otherwise wait for such a call.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct AbortBackoff {
     /// Zero at first, because a pause of the process can cause a single timeout.
     next_delay: Duration,

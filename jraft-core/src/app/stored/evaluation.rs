@@ -175,10 +175,13 @@ impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
 
     fn command(&mut self, context: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation> {
         let mut writes = Vec::new();
+        let backoff_before = *self.on_time_backoff;
         let result = self.run_command(context, command, &mut writes)?;
         if !is_paused(&result) {
             self.pause_retry.record_in_time(command);
         } else if self.pause_retry.try_start(command, context.entry.time) {
+            // The pause does not count against `on_time` either.
+            *self.on_time_backoff = backoff_before;
             // This discards the round, and the members send its commands again.
             let message = "the leader or its disk has paused during a command";
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
