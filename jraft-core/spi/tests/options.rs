@@ -19,8 +19,9 @@ const DIFFERENT_DEFAULTS: [(&str, &str); 3] = [
 ];
 
 /// Options that SOFAJRaft does not have.
-const EXTENSIONS: [&str; 19] = [
+const EXTENSIONS: [&str; 20] = [
     "database_cache_bytes",
+    "disable_sql",
     "evaluation_timeout_ms",
     "hash_check_interval_secs",
     "log_dir_bytes",
