@@ -10,7 +10,7 @@ use crate::sqlite::integrity::overfull_partial_indexes;
 use crate::sqlite::rules::internal;
 
 impl Writer {
-    /// Fails if the write `statement` names an [extension](crate::sqlite::extensions) that it may not use.
+    /// Fails if the write `statement` names a function or a collation that it may not use.
     pub(in crate::sqlite) fn check_extensions(
         &self,
         statement: &str,
