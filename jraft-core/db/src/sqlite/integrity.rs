@@ -67,13 +67,7 @@ impl Integrity {
         if error.kind() != io::ErrorKind::InvalidData {
             return Err(error);
         }
-        let _checking = self.checking.lock();
-        let known = self.state.lock().findings.describe_stale_indexes(&self.connector.group);
-        let description = match known {
-            Some(description) => Some(description),
-            None => self.check()?.describe_stale_indexes(&self.connector.group),
-        };
-        match description {
+        match self.find_stale_indexes()? {
             Some(description) => Ok(description),
             // The call itself has written that entry, so the next leader would fail too.
             None if is_caused_by::<MissingIndexEntry>(&error) => Ok(error.to_string()),
@@ -117,6 +111,21 @@ impl Integrity {
         };
         let other = findings.other.iter().map(describe);
         findings.describe_stale_indexes(&self.connector.group).into_iter().chain(other).collect()
+    }
+
+    /// Describes the stale indexes, and checks the database only if none is known.
+    fn find_stale_indexes(&self) -> io::Result<Option<String>> {
+        let group = &self.connector.group;
+        let known = || self.state.lock().findings.describe_stale_indexes(group);
+        // A command must not wait for a hash check that is running, if the cause is known.
+        if let Some(description) = known() {
+            return Ok(Some(description));
+        }
+        let _checking = self.checking.lock();
+        match known() {
+            Some(description) => Ok(Some(description)),
+            None => Ok(self.check()?.describe_stale_indexes(group)),
+        }
     }
 
     fn check(&self) -> io::Result<Findings> {
