@@ -23,6 +23,16 @@ pub(crate) enum GroupChoice {
     Shard(usize),
 }
 
+impl GroupChoice {
+    fn matches(&self, listed: &GroupStatus) -> bool {
+        match self {
+            Self::Shard(number) => listed.group == Group::Shard(*number),
+            Self::Name(name) if name.as_str() == "placement" => listed.group == Group::Placement,
+            Self::Name(name) => listed.name == *name,
+        }
+    }
+}
+
 impl std::str::FromStr for GroupChoice {
     type Err = ParseError;
 
@@ -78,35 +88,28 @@ impl Admin {
 
     /// Applies `--group`. For a shard, its replicas replace PEERS, which may not store it.
     pub(crate) async fn select_group(&mut self, choice: &GroupChoice) -> Result<(), Failure> {
-        let group = match choice {
-            GroupChoice::Shard(number) => Group::Shard(*number),
-            GroupChoice::Name(name) if name.as_str() == "placement" && self.is_cluster().await => {
-                Group::Placement
-            }
-            GroupChoice::Name(name) => {
-                self.group = Some(name.clone());
+        if let GroupChoice::Name(name) = choice {
+            self.group = Some(name.clone());
+            if !self.is_cluster().await {
                 return Ok(());
             }
-        };
-        let status = self.cluster()?.status().await?;
-        let Some(selected) = status.groups.iter().find(|listed| listed.group == group) else {
-            let shards = count_of(status.shards().len(), "shard");
-            let message = format!("there is no {group}: the cluster has {shards}, numbered from 0");
-            return Err(Failure::invalid(message));
-        };
-        self.peers = hosts_of(selected);
-        self.group = Some(selected.name.clone());
-        Ok(())
-    }
-
-    /// Returns PEERS, or the replicas of `group` if that is the name of a cluster's shard.
-    pub(crate) async fn peers_of(&self, group: &GroupId) -> Result<Configuration, Failure> {
-        if !self.is_cluster().await {
-            return Ok(self.peers.clone());
         }
         let status = self.cluster()?.status().await?;
-        let shard = status.groups.iter().find(|listed| listed.name == *group);
-        Ok(shard.map_or_else(|| self.peers.clone(), hosts_of))
+        match (status.groups.iter().find(|listed| choice.matches(listed)), choice) {
+            (Some(selected), _) => {
+                self.peers = hosts_of(selected);
+                self.group = Some(selected.name.clone());
+                Ok(())
+            }
+            // The machines may run other groups too.
+            (None, GroupChoice::Name(_)) => Ok(()),
+            (None, GroupChoice::Shard(number)) => {
+                let shards = count_of(status.shards().len(), "shard");
+                Err(Failure::invalid(format!(
+                    "there is no shard {number}: the cluster has {shards}, numbered from 0"
+                )))
+            }
+        }
     }
 
     /// Lists the selected groups, starting from PEERS and from `others`.

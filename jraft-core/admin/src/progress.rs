@@ -14,10 +14,17 @@ const BYTES: &str = "{bar:30} {eta} left, {bytes}/{total_bytes} {wide_msg}";
 const BYTES_WITHOUT_TOTAL: &str = "{spinner} {elapsed}, {bytes_per_sec}, {bytes} {wide_msg}";
 /// The time between two lines that count bytes.
 const LINE_INTERVAL: Duration = Duration::from_secs(2);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns a bar that is drawn only once it has received a position.
 pub(crate) fn new_bar() -> ProgressBar {
     ProgressBar::no_length().with_style(style(COUNT))
+}
+
+/// Redraws `bar` with `template` even while its position does not change.
+pub(crate) fn animate(bar: &ProgressBar, template: &str) {
+    bar.set_style(style(template));
+    bar.enable_steady_tick(REDRAW_INTERVAL);
 }
 
 /// Returns the callback for the operations on a cluster.

@@ -3,19 +3,18 @@
 use std::fmt::Write;
 use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use jraft_core::GroupId;
 use jraft_core::admin::{SqlResult, SqlTable, SqlValue};
 use serde_json::{Value, json};
 
 use crate::admin::Admin;
 use crate::output::{Failure, Output, align, count_of};
+use crate::progress;
 
 /// No more of a script is read. The library rejects one of this size.
 const MAX_INPUT_BYTES: u64 = 2 << 20;
-const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct SqlArgs {
@@ -85,16 +84,13 @@ impl Admin {
     ) -> Result<Output, Failure> {
         let script = args.read_script()?;
         let time_limit = args.time_limit.into();
-        let peers = self.peers_of(group).await?;
-        let style = ProgressStyle::with_template("{spinner} running for {elapsed}");
-        bar.set_style(style.expect("the template is valid"));
-        bar.enable_steady_tick(REDRAW_INTERVAL);
+        progress::animate(bar, "{spinner} running for {elapsed}");
 
         if !args.write {
-            let result = self.cli.query_sql(group, &peers, &script, time_limit).await?;
+            let result = self.cli.query_sql(group, &self.peers, &script, time_limit).await?;
             return Ok(output(&result, /* is_write */ false));
         }
-        match self.cli.write_sql(group, &peers, &script, time_limit).await {
+        match self.cli.write_sql(group, &self.peers, &script, time_limit).await {
             Ok(result) => Ok(output(&result, /* is_write */ true)),
             Err(error) if error.is_rejected() => Err(Failure::from(error).hint("Nothing changed.")),
             Err(error) => Err(Failure::from(error)

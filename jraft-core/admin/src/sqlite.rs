@@ -2,18 +2,17 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::Subcommand;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use jraft_core::{RaftError, Status};
 use jraft_db::sqlite::{FileOptions, backup_to_file, file_to_backup};
 use serde_json::json;
 
 use crate::output::{Failure, Output};
+use crate::progress;
 
 const PROGRESS_TEMPLATE: &str = "{spinner} {msg} {bar:30} {bytes}/{total_bytes}, {elapsed}";
-const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum SqliteCommand {
@@ -57,10 +56,9 @@ impl SqliteCommand {
 
 /// Starts to draw `bar`, and returns the options that update it.
 fn show_progress(bar: &ProgressBar) -> FileOptions {
-    bar.set_style(ProgressStyle::with_template(PROGRESS_TEMPLATE).expect("the template is valid"));
     bar.set_message("verifying");
     // The verification reports no progress.
-    bar.enable_steady_tick(REDRAW_INTERVAL);
+    progress::animate(bar, PROGRESS_TEMPLATE);
     let bar = bar.clone();
     FileOptions::default().on_progress(move |bytes, total| {
         bar.set_message("copying");

@@ -136,13 +136,11 @@ impl Rules {
     }
 }
 
-/// Fails if `statement` could give an object the name of a table that the store creates on demand.
-/// The authorizer does not see the new name in `ALTER TABLE`.
+/// Fails if `statement`, which changes the schema, could give an object the name of a table that
+/// the store creates on demand. The authorizer does not see the new name in `ALTER TABLE`.
 pub(super) fn check_names(statement: &str) -> Result<()> {
     let is_reserved = |name| sql::has_name(statement, name);
-    if sql::changes_schema(statement)
-        && ["jraft_extensions", "jraft_sequence"].into_iter().any(is_reserved)
-    {
+    if ["jraft_extensions", "jraft_sequence"].into_iter().any(is_reserved) {
         return Err(refused("the name of an internal table; choose one without `jraft_`"));
     }
     Ok(())

@@ -60,7 +60,9 @@ impl<'a> Statement<'a> {
         if !is_write {
             return Ok(Self { transaction, prepared: Prepared::Read(raw) });
         }
-        rules::check_names(sql)?;
+        if changes_schema {
+            rules::check_names(sql)?;
+        }
         transaction.check_read(transaction.writer().check_extensions(sql, kind))?;
         let parameters = parameters::query_for(&raw).map(|query| db.prepare_cached(&query));
         let parameters = transaction.check_read(parameters.transpose())?;
