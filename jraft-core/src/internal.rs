@@ -17,20 +17,21 @@ use jraft_spi::{Status, snapshot::SnapshotTable, storage::StorageError};
 #[cfg(feature = "wal")]
 use jraft_storage::Disk;
 #[cfg(feature = "wal")]
-pub use jraft_storage::MACHINE_FILE;
+pub use jraft_storage::{MACHINE_FILE, private_file};
 
 use self::health::{ClusterMonitor, ClusterRecords, Inventory, ProcessReport};
 use crate::admin::{CliService, GroupResults};
 #[cfg(feature = "wal")]
-use crate::backup::{BackupError, Target};
+use crate::backup::{BackupError, Description, Target};
 #[cfg(feature = "wal")]
 pub use crate::backup::{
-    download::Leaders,
+    download::{Downloaded, Sources, newest_copy},
     stopped::{OpenDatabase, StoppedDatabase, StoppedDirectory, StoppedReplica},
     target::Part,
 };
-use crate::client::Client;
+use crate::client::{Client, GroupClient};
 use crate::node::NodeManager;
+pub use crate::service::admin::backup::Replica;
 pub use crate::state_machine::DATABASE_FILE;
 pub use crate::worker::snapshot::pipe::{PipeReader, PipeWriter, pipe};
 use crate::{
@@ -43,13 +44,15 @@ pub mod health {
     pub use crate::admin::health::*;
 }
 
-/// What `jraft-cluster` needs of the leader of a group.
+/// What `jraft-cluster` needs of a replica.
 pub trait NodeExt {
     /// Lets a caller release the snapshot that it has requested.
     fn keep_backup_for(&self, time: Duration);
 
     /// Returns the members, or fails unless this node is the leader.
     fn members_as_leader(&self) -> Result<Configuration, Rejection>;
+
+    fn stored_bytes(&self) -> Option<u64>;
 }
 
 impl NodeExt for Node {
@@ -59,6 +62,10 @@ impl NodeExt for Node {
 
     fn members_as_leader(&self) -> Result<Configuration, Rejection> {
         self.list_members(/* only_alive */ false)
+    }
+
+    fn stored_bytes(&self) -> Option<u64> {
+        Self::stored_bytes(self)
     }
 }
 
@@ -229,11 +236,13 @@ impl CliServiceExt for CliService {
 pub trait TargetExt {
     fn staging_dir(&self) -> &std::path::Path;
 
-    fn download<F: Future<Output = Result<Leaders, Status>> + Send>(
+    fn describe_stopped(&self) -> Description;
+
+    fn download<F: Future<Output = Result<Sources, Status>> + Send>(
         &self,
         parts: &[Part],
-        find_leaders: impl Fn() -> F + Send + Sync,
-    ) -> impl Future<Output = Result<Vec<SnapshotTable>, BackupError>> + Send;
+        find_sources: impl Fn() -> F + Send + Sync,
+    ) -> impl Future<Output = Result<Downloaded, BackupError>> + Send;
 
     fn copy(
         &self,
@@ -248,12 +257,16 @@ impl TargetExt for Target {
         Self::staging_dir(self)
     }
 
-    async fn download<F: Future<Output = Result<Leaders, Status>> + Send>(
+    fn describe_stopped(&self) -> Description {
+        Self::describe_stopped(self)
+    }
+
+    async fn download<F: Future<Output = Result<Sources, Status>> + Send>(
         &self,
         parts: &[Part],
-        find_leaders: impl Fn() -> F + Send + Sync,
-    ) -> Result<Vec<SnapshotTable>, BackupError> {
-        Self::download(self, parts, find_leaders).await
+        find_sources: impl Fn() -> F + Send + Sync,
+    ) -> Result<Downloaded, BackupError> {
+        Self::download(self, parts, find_sources).await
     }
 
     async fn copy(
@@ -292,6 +305,17 @@ impl ClientExt for Client {
         addresses: &str,
     ) -> Result<Self, ParseError> {
         Self::with_rpc_client(runtime, transport, addresses)
+    }
+}
+
+/// Lets a cluster end the calls to a shard that it knows to be down.
+pub trait GroupClientExt {
+    fn time_out_calls(&self, time: Duration);
+}
+
+impl<P> GroupClientExt for GroupClient<P> {
+    fn time_out_calls(&self, time: Duration) {
+        Self::time_out_calls(self, time);
     }
 }
 

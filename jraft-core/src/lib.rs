@@ -214,7 +214,7 @@ pub mod status {
     #[doc(inline)]
     pub use jraft_consensus::{
         Check, ElectionMetrics, LogMetrics, NodeMetrics, NodeReport, PeerReport, ProposalMetrics,
-        ReadMetrics, ReplicationState,
+        ReadMetrics, ReplicationState, TransferKind, TransferReport,
     };
     #[doc(inline)]
     pub use jraft_consensus::{Halted, LeaderChange, NodeStatus, Role, SnapshotProgress};
@@ -235,7 +235,7 @@ pub mod storage {
     pub use jraft_spi::{EntryType, LogEntry};
     #[cfg(feature = "wal")]
     #[doc(inline)]
-    pub use jraft_storage::{Disk, DiskFile, DiskLock};
+    pub use jraft_storage::{Disk, DiskFile, DiskLock, FileSystemSpace};
 }
 
 /// The interface between a [`StoredApp`] and its database.

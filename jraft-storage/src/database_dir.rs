@@ -2,15 +2,20 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use jraft_spi::GroupId;
 
-use crate::disk::{RealDisk, create_dir_durable};
+use crate::disk::{Disk, DiskFile, RealDisk, create_dir_durable, private_file, shrink_in_steps};
 
 /// The size of the ballast file.
 const BALLAST_BYTES: u64 = 32 << 20;
+/// The directory in which a [`SpillFile`] has a name for a moment.
+const SPILL_DIR: &str = "jraft-spill";
+/// A spill file is fsynced in steps of this size. If the operating system wrote all of it back at
+/// once, the fsyncs of the log would wait for seconds.
+const SPILL_SYNC_BYTES: u64 = 4 << 20;
 
 /// A directory of databases. It is always on the real file system, because each database does its
 /// own I/O. All methods block, and return the errors of the operating system.
@@ -20,6 +25,7 @@ const BALLAST_BYTES: u64 = 32 << 20;
 /// shared/             the files of a store that has one database for all groups
 /// destroyed/<group>/  proves to that store that the group was destroyed
 /// BALLAST             space that is released when the disk is full
+/// jraft-spill/        where the buffers of exports are created, and unlinked at once
 /// ```
 #[doc(hidden)]
 #[derive(Clone, Debug)]
@@ -101,14 +107,30 @@ impl DatabaseDir {
     }
 
     /// Returns the disk space that the databases occupy.
-    pub fn used_bytes(&self) -> u64 {
-        ["groups", "shared"].iter().map(|name| used_bytes(&self.0.join(name))).sum()
+    pub fn used_bytes(&self, disk: &dyn Disk) -> u64 {
+        ["groups", "shared"].iter().map(|name| disk.used_bytes(&self.0.join(name))).sum()
     }
 
-    /// Returns the free and the total bytes of the file system.
-    pub fn free_and_total_bytes(&self) -> io::Result<(u64, u64)> {
-        let disk = rustix::fs::statvfs(&self.0)?;
-        Ok((disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize))
+    /// Returns the disk space that the directory of `group` occupies.
+    pub fn used_bytes_of(&self, group: &GroupId, disk: &dyn Disk) -> u64 {
+        disk.used_bytes(&self.0.join("groups").join(group.as_str()))
+    }
+
+    /// Creates a file without a name.
+    pub fn create_spill_file(&self, disk: &dyn Disk) -> io::Result<SpillFile> {
+        let dir = self.0.join(SPILL_DIR);
+        let path = dir.join(format!("{:016x}", disk.unique_id()));
+        disk.create_dir_all(&dir)?;
+        let file = disk.create(&path)?;
+        ignore_missing(disk.remove(&path))?;
+        // A power failure could otherwise bring the name back, with all that is written later.
+        disk.sync_dir(&dir)?;
+        Ok(SpillFile(file))
+    }
+
+    /// Deletes the empty files that a crash during [`Self::create_spill_file`] leaves.
+    pub fn delete_spill_files(&self) -> io::Result<()> {
+        list(&self.0.join(SPILL_DIR))?.iter().try_for_each(|path| remove(path))
     }
 
     /// Deletes the ballast if the disk is almost out of space, and creates it if `min_free_bytes`
@@ -121,9 +143,48 @@ impl DatabaseDir {
         let is_complete = path.metadata().is_ok_and(|file| file.len() == BALLAST_BYTES);
         if !is_complete && free_bytes > min_free_bytes + 2 * BALLAST_BYTES {
             let flags = rustix::fs::FallocateFlags::empty();
-            rustix::fs::fallocate(File::create(path)?, flags, 0, BALLAST_BYTES)?;
+            rustix::fs::fallocate(
+                private_file().create(true).open(path)?,
+                flags,
+                0,
+                BALLAST_BYTES,
+            )?;
         }
         Ok(())
+    }
+}
+
+/// A temporary file. It has no name, so the operating system frees its space once it is closed,
+/// even after a crash. All methods block.
+#[doc(hidden)]
+pub struct SpillFile(Arc<dyn DiskFile>);
+
+#[allow(clippy::missing_errors_doc, reason = "the errors are those of the operating system")]
+impl SpillFile {
+    /// Writes all of `bytes` at `offset`.
+    pub fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_at(offset, bytes)?;
+        let end = offset + bytes.len() as u64;
+        if end / SPILL_SYNC_BYTES > offset / SPILL_SYNC_BYTES { self.0.sync_data() } else { Ok(()) }
+    }
+
+    /// Fills `buffer` with the bytes at `offset`.
+    pub fn read_exact_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let len = self.0.read_at(offset, buffer)?;
+        if len == buffer.len() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    }
+}
+
+impl Drop for SpillFile {
+    fn drop(&mut self) {
+        // After an error, closing the file frees the rest.
+        drop(shrink_in_steps(&*self.0, &|_| Ok(())));
+    }
+}
+
+impl std::fmt::Debug for SpillFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SpillFile")
     }
 }
 
@@ -150,13 +211,5 @@ fn ignore_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
         result => result,
-    }
-}
-
-/// Ignores errors, because a running database creates and deletes files.
-fn used_bytes(path: &Path) -> u64 {
-    match path.metadata() {
-        Ok(file) if file.is_file() => file.blocks() * 512,
-        _ => list(path).unwrap_or_default().iter().map(|path| used_bytes(path)).sum(),
     }
 }

@@ -6,15 +6,16 @@
 use std::collections::hash_map::RandomState;
 use std::ffi::OsString;
 use std::fmt;
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::hash::BuildHasher;
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use jraft_spi::RuntimeOptions;
 use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
 
 /// A file system. [`RealDisk`] is the production implementation.
@@ -110,11 +111,38 @@ pub trait Disk: Send + Sync + 'static {
     /// - [`StorageError::Locked`] if the lock is held, by this process or another one.
     /// - [`StorageError::Io`] if the file cannot be opened or locked.
     fn lock(&self, file: &Path) -> Result<Box<dyn DiskLock>, StorageError>;
+    /// Measures the file system that holds `dir`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`io::ErrorKind::NotFound`] if `dir` does not exist, or any other I/O error.
+    fn space(&self, dir: &Path) -> io::Result<FileSystemSpace>;
+    /// Returns the bytes that a file, or a directory with its contents, occupies. What is missing
+    /// or unreadable counts as empty, because files may be deleted meanwhile.
+    fn used_bytes(&self, path: &Path) -> u64;
     /// Returns whether paths on this disk are operating system paths, usable with [`std::fs`].
     fn is_real(&self) -> bool;
     /// Returns a random ID that is unique across calls and machines with high probability. A
     /// simulated disk derives it from its seed.
     fn unique_id(&self) -> u64;
+}
+
+/// The size of a file system, as returned by [`Disk::space`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileSystemSpace {
+    /// The bytes that an unprivileged process can still write.
+    pub free_bytes: u64,
+    /// The size of the file system.
+    pub total_bytes: u64,
+}
+
+impl FileSystemSpace {
+    /// Returns the free space below which a database on this file system rejects commands: the
+    /// option `min_free_disk_bytes`, or its default for this size.
+    pub fn reserve_bytes(&self, options: &RuntimeOptions) -> u64 {
+        let default = (self.total_bytes / 4).min(1 << 30);
+        u64::try_from(options.min_free_disk_bytes).unwrap_or(default)
+    }
 }
 
 /// An open file with positional I/O. There is no cursor.
@@ -165,7 +193,8 @@ pub trait DiskLock: Send + Sync {
     fn is_removed(&self) -> bool;
 }
 
-/// The operating system's file system.
+/// The operating system's file system. Only their owner can access the files and directories that
+/// it creates.
 #[derive(Debug, Default)]
 pub struct RealDisk {
     /// Seeded on first use, so that a runtime with another disk reads no entropy.
@@ -180,6 +209,22 @@ impl RealDisk {
     }
 }
 
+/// Returns the options with which a new file is accessible only to its owner.
+#[doc(hidden)]
+pub fn private_file() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).mode(0o600);
+    options
+}
+
+/// Returns the builder with which a new directory is accessible only to its owner.
+#[doc(hidden)]
+pub fn private_dir() -> DirBuilder {
+    let mut builder = DirBuilder::new();
+    builder.mode(0o700);
+    builder
+}
+
 impl Disk for RealDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         Ok(Arc::new(OpenOptions::new().read(true).write(true).open(path)?))
@@ -190,8 +235,8 @@ impl Disk for RealDisk {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create_new(true);
+        let mut options = private_file();
+        options.create_new(true);
         let file = match options.open(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 std::fs::remove_file(path)?;
@@ -243,7 +288,7 @@ impl Disk for RealDisk {
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        std::fs::create_dir_all(dir)
+        private_dir().recursive(true).create(dir)
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
@@ -256,6 +301,26 @@ impl Disk for RealDisk {
 
     fn lock(&self, file: &Path) -> Result<Box<dyn DiskLock>, StorageError> {
         Ok(Box::new(lock_file(file)?))
+    }
+
+    fn space(&self, dir: &Path) -> io::Result<FileSystemSpace> {
+        let system = rustix::fs::statvfs(dir)?;
+        Ok(FileSystemSpace {
+            free_bytes: system.f_bavail * system.f_frsize,
+            total_bytes: system.f_blocks * system.f_frsize,
+        })
+    }
+
+    /// Opens no file, because closing one would release SQLite's locks on it.
+    fn used_bytes(&self, path: &Path) -> u64 {
+        let size_of_entry = |entry: std::fs::DirEntry| match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => self.used_bytes(&entry.path()),
+            metadata => metadata.map_or(0, |file| file.blocks() * 512),
+        };
+        match std::fs::read_dir(path) {
+            Ok(entries) => entries.flatten().map(size_of_entry).sum(),
+            Err(_) => path.metadata().map_or(0, |file| file.blocks() * 512),
+        }
     }
 
     fn is_real(&self) -> bool {
@@ -348,13 +413,7 @@ impl fmt::Debug for RealLock {
 
 fn lock_file(path: &Path) -> Result<RealLock, StorageError> {
     let to_error = |error| StorageError::io(format!("lock {}", path.display()), error);
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(path)
-        .map_err(to_error)?;
+    let file = private_file().create(true).truncate(false).open(path).map_err(to_error)?;
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
@@ -613,6 +672,11 @@ pub(crate) fn remove_tree(
 fn remove_file(disk: &dyn Disk, path: &Path, on_freed: OnFreed<'_>) -> io::Result<()> {
     // `None` means that the file was unlinked but must not be truncated.
     let Some(file) = disk.unlink_and_open(path)? else { return Ok(()) };
+    shrink_in_steps(&*file, on_freed)
+}
+
+/// Truncates a file until the rest can be freed at once.
+pub(crate) fn shrink_in_steps(file: &dyn DiskFile, on_freed: OnFreed<'_>) -> io::Result<()> {
     let mut remaining_bytes = file.size()?;
     while remaining_bytes > TRUNCATE_STEP_BYTES {
         remaining_bytes -= TRUNCATE_STEP_BYTES;
@@ -663,6 +727,17 @@ mod tests {
         // On Linux, even root cannot open a running program for writing.
         let program = std::env::current_exe().unwrap();
         read_small_file(&RealDisk::new(), &program, u64::MAX).unwrap();
+    }
+
+    #[test]
+    fn only_the_owner_can_access_new_files_and_directories() {
+        let root = tempfile::tempdir().unwrap();
+        let disk = RealDisk::new();
+        disk.create_dir_all(&root.path().join("a/b")).unwrap();
+        disk.create(&root.path().join("file")).unwrap();
+        disk.lock(&root.path().join("LOCK")).unwrap();
+        let mode = |name| root.path().join(name).metadata().unwrap().mode() & 0o777;
+        assert_eq!(["a", "a/b", "file", "LOCK"].map(mode), [0o700, 0o700, 0o600, 0o600]);
     }
 
     #[test]

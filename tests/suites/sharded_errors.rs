@@ -195,7 +195,7 @@ fn upload_that_machine_cannot_write_leaves_restore_incomplete() {
     let _cluster = site.start(site.machine("a", FIRST)).unwrap();
     site.world.block_on(site.admin(FIRST).backup(site.path("backup"))).unwrap();
 
-    let uploads = site.path(SECOND).join("restore");
+    let uploads = site.path(SECOND).join("jraft-uploads");
     let admin = site.admin(SECOND).timeout(Duration::from_secs(5));
     let env = site.runtime().env();
     let restore = async {

@@ -158,7 +158,7 @@ fn demo_is_built_without_tls_databases_or_simulator_hooks() {
         line.split(['[', ']']).nth(1).unwrap()
     };
     assert_eq!(features_of("jraft-example"), "");
-    assert_eq!(features_of("jraft-core"), "bolt,default,http,wal");
+    assert_eq!(features_of("jraft-core"), "bolt,default,html,http,wal");
     for package in ["jraft-consensus", "jraft-rpc", "jraft-spi", "jraft-storage"] {
         assert_eq!(features_of(package), "", "{package}");
     }

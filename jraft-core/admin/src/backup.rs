@@ -3,16 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use indicatif::{HumanBytes, ProgressBar};
-use jraft_core::backup::{self, BackupError, Target};
+use jraft_core::backup::{self, BackupError, BackupKind, Description, Target};
 use jraft_core::internal::health::NodeReportExt;
 use jraft_core::internal::{MACHINE_FILE, Part, StoppedDirectory, TargetExt};
 use jraft_core::snapshot::SnapshotTable;
 use jraft_core::{GroupId, RaftError, Status};
 use jraft_db::open_stopped;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::admin::{Admin, endpoints};
-use crate::cluster::backup_output;
+use crate::cluster::{back_up, backup_output};
 use crate::output::{Failure, Output, list_names};
 use crate::progress;
 
@@ -21,7 +21,8 @@ Save a group or a sharded cluster to a local directory
 
 With PEERS, the leaders stream their state over the network, while they keep serving. The backup \
 has every write that was acknowledged before the command, and all shards of a cluster as of one \
-instant. Commands wait for a few milliseconds at the start.
+instant. Commands wait for a few milliseconds at the start. The backup fails if its volume hangs \
+for a minute, or if the clients need the disk space that it holds on a leader.
 
 With --from, the command reads the data directories of STOPPED processes instead, and takes each \
 group from the one with the newest log. Run it as the user that owns them. The processes can start \
@@ -33,9 +34,14 @@ run `cluster restore`. To restore a group, start its members with `recover_from`
 Examples:
   jraft-admin 10.0.0.1:8081 backup ./monday
   jraft-admin 10.0.0.1:8081 backup ./monday --group counter
+  jraft-admin 10.0.0.1:8081 backup ./rescue --without-quorum
   jraft-admin backup ./monday --from /mnt/old1/data --from /mnt/old2/data
   jraft-admin verify-backup ./monday";
 
+pub(crate) const WITHOUT_QUORUM: &str = "Take each group that has no quorum from the running member \
+    with the newest log. It may lack acknowledged writes";
+
+const WITHOUT_QUORUM_HINT: &str = "What was saved without a quorum may lack acknowledged writes.";
 const STOPPED_HINT: &str = "The backup may lack acknowledged writes, unless these directories \
                             include an intact quorum of each group, and it has not run since.";
 
@@ -49,6 +55,8 @@ pub(crate) struct BackupArgs {
     /// The `database_dir` of each --from, if the application of a single group sets one
     #[arg(long, value_name = "DIR", requires = "from")]
     database_dir: Vec<PathBuf>,
+    #[arg(long, help = WITHOUT_QUORUM, conflicts_with = "from")]
+    without_quorum: bool,
 }
 
 impl From<BackupError> for Failure {
@@ -74,20 +82,16 @@ impl Admin {
                         "one shard cannot be restored alone: omit `--group` to save the whole cluster",
                     ));
                 }
-                return Ok(backup_output("saved", cluster.backup(&args.dir).await?));
+                return back_up(&cluster, &args.dir, args.without_quorum).await;
             }
-            return self.download_group(&args.dir, bar).await;
+            return self.download_group(args, bar).await;
         };
 
-        let output = if self.group.is_none() && data_dir.join(MACHINE_FILE).exists() {
-            backup_output(
-                "saved",
-                cluster.backup_stopped(&args.from, &args.dir, open_stopped).await?,
-            )
-        } else {
-            self.copy_stopped_group(args, bar).await?
-        };
-        Ok(Output { hint: Some(STOPPED_HINT.to_owned()), ..output })
+        if self.group.is_none() && data_dir.join(MACHINE_FILE).exists() {
+            let info = cluster.backup_stopped(&args.from, &args.dir, open_stopped).await?;
+            return Ok(backup_output("saved", &info));
+        }
+        self.copy_stopped_group(args, bar).await
     }
 
     pub(crate) async fn verify_backup(
@@ -98,15 +102,20 @@ impl Admin {
         if ["manifest.json", "shard-0"].iter().any(|name| dir.join(name).exists()) {
             return Ok(backup_output(
                 "verified",
-                self.cluster()?.on_progress(progress::of_cluster(bar)).verify_backup(dir).await?,
+                &self.cluster()?.on_progress(progress::of_cluster(bar)).verify_backup(dir).await?,
             ));
         }
         let bytes = backup::read_table(&self.runtime, dir).await?.bytes();
         let on_bytes = progress::of_bytes(bar, "verified", bytes);
-        Ok(group_output("verified", &backup::verify(&self.runtime, dir, on_bytes).await?))
+        let table = backup::verify(&self.runtime, dir, on_bytes).await?;
+        self.group_output("verified", &table, dir).await
     }
 
-    async fn download_group(&self, dir: &Path, bar: &ProgressBar) -> Result<Output, Failure> {
+    async fn download_group(
+        &self,
+        args: &BackupArgs,
+        bar: &ProgressBar,
+    ) -> Result<Output, Failure> {
         let inventory = self.inventory(&[]).await?;
         let name = self.choose_group(&inventory.groups.keys().collect::<Vec<_>>())?;
         let view = inventory.groups[&name].view();
@@ -117,11 +126,15 @@ impl Admin {
         }
         // PEERS may name only the member that is about to fail.
         let members = if view.status.conf.is_empty() { &self.peers } else { &view.status.conf };
-        let target = self.create_target(dir, bar).await?;
+        let mut target = self.create_target(&args.dir, bar).await?;
+        if args.without_quorum {
+            target = target.allow_without_quorum();
+        }
         let table = target.download_group(&name, members).await?;
         target.complete().await?;
+        let output = self.group_output("saved", &table, &args.dir).await?;
         // A backup must succeed while a member is down. Any other process may have another group.
-        Ok(self.add_coverage(group_output("saved", &table), &inventory, &endpoints(members)))
+        Ok(self.add_coverage(output, &inventory, &endpoints(members)))
     }
 
     async fn copy_stopped_group(
@@ -146,7 +159,29 @@ impl Admin {
         let target = self.create_target(&args.dir, bar).await?;
         let table = target.copy(replica, &Part { group, subdir: None }).await?;
         target.complete().await?;
-        Ok(group_output("saved", &table))
+        self.group_output("saved", &table, &args.dir).await
+    }
+
+    /// Reports on the backup of one group in `dir`.
+    async fn group_output(
+        &self,
+        action: &str,
+        table: &SnapshotTable,
+        dir: &Path,
+    ) -> Result<Output, Failure> {
+        let name = table
+            .group
+            .as_ref()
+            .map_or_else(|| "a group".to_owned(), |name| format!("group {name}"));
+        let index = table.last.id.index;
+        let bytes = table.bytes();
+        let text = format!("{action} {name} up to entry {index} ({})", HumanBytes(bytes));
+        let output =
+            Output::new(text, json!({ "group": table.group, "index": index, "bytes": bytes }));
+        Ok(match backup::describe(&self.runtime, dir).await? {
+            Some(description) => with_description(output, &description),
+            None => output,
+        })
     }
 
     async fn create_target(&self, dir: &Path, bar: &ProgressBar) -> Result<Target, Failure> {
@@ -169,11 +204,16 @@ impl Admin {
     }
 }
 
-fn group_output(action: &str, table: &SnapshotTable) -> Output {
-    let name =
-        table.group.as_ref().map_or_else(|| "a group".to_owned(), |name| format!("group {name}"));
-    let index = table.last.id.index;
-    let bytes = table.bytes();
-    let text = format!("{action} {name} up to entry {index} ({})", HumanBytes(bytes));
-    Output::new(text, json!({ "group": table.group, "index": index, "bytes": bytes }))
+/// Adds when and how a backup was taken, and what it may therefore lack.
+pub(crate) fn with_description(mut output: Output, description: &Description) -> Output {
+    output.text += &format!("\n{description}");
+    if let (Some(json), Value::Object(fields)) = (output.json.as_object_mut(), json!(description)) {
+        json.extend(fields);
+    }
+    output.hint = match description.kind {
+        BackupKind::WithoutQuorum => Some(WITHOUT_QUORUM_HINT.to_owned()),
+        BackupKind::Stopped => Some(STOPPED_HINT.to_owned()),
+        _ => None,
+    };
+    output
 }

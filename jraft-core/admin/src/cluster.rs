@@ -11,6 +11,7 @@ use jraft_core::members::Endpoint;
 use jraft_core::{RaftError, Status};
 use serde_json::json;
 
+use crate::backup::{WITHOUT_QUORUM, with_description};
 use crate::output::{Failure, Output, confirm, count_of, join};
 
 #[derive(clap::Subcommand, Debug)]
@@ -33,11 +34,15 @@ pub(crate) enum ClusterCommand {
     /// Move all replicas off machines, and remove them from the cluster
     ///
     /// A machine may be up or down. When it runs, it deletes its data and exits. The cluster keeps
-    /// serving, and completes the drain even if this command is interrupted.
+    /// serving, and completes the drain even if this command is interrupted. The drain is refused
+    /// if the other machines have no room for the replicas.
     Drain {
         /// Raft addresses, as `status` shows them
         #[arg(required = true, value_delimiter = ',')]
         machines: Vec<Endpoint>,
+        /// Keep these machines, whose drain has started. They get replicas again
+        #[arg(long)]
+        cancel: bool,
     },
     /// Rebuild a replica on another machine once it has been unhealthy for this long
     ///
@@ -55,6 +60,8 @@ pub(crate) enum ClusterCommand {
     Backup {
         /// A directory that is empty, does not exist, or holds an interrupted backup
         dir: PathBuf,
+        #[arg(long, help = WITHOUT_QUORUM)]
+        without_quorum: bool,
     },
     /// Create a cluster from a backup, in place of `init`
     ///
@@ -230,18 +237,14 @@ impl ClusterCommand {
                 }
             }
             Self::Status => unreachable!("`Admin::run` handles it"),
-            Self::Drain { machines } => {
-                admin.drain(machines).await?;
-                let text = format!("drained and removed {}", join(machines));
-                Ok(Output::new(text, json!({ "drained": machines })))
-            }
+            Self::Drain { machines, cancel } => drain(&admin, machines, *cancel).await,
             Self::ReplaceAfter { time: ReplaceAfter { time } } => {
                 admin.set_replace_after(*time).await?;
                 Ok(Output::new(format_replacement(*time), json!({ "replace_after": time })))
             }
-            Self::Backup { dir } => Ok(backup_output("saved", admin.backup(dir).await?)),
+            Self::Backup { dir, without_quorum } => back_up(&admin, dir, *without_quorum).await,
             Self::Restore { dir, options } => {
-                Ok(backup_output("restored", admin.restore(dir, options.options()).await?))
+                Ok(backup_output("restored", &admin.restore(dir, options.options()).await?))
             }
             Self::Readdress { dir, mapping } => {
                 Ok(readdress_output(dir, &admin.readdress(dir, mapping).await?))
@@ -266,6 +269,30 @@ impl ClusterCommand {
     }
 }
 
+async fn drain(admin: &Admin, machines: &[Endpoint], cancel: bool) -> Result<Output, Failure> {
+    if cancel {
+        admin.cancel_drain(machines).await?;
+        let text = format!("kept {} in the cluster", join(machines));
+        return Ok(Output::new(text, json!({ "kept": machines })));
+    }
+    admin.drain(machines).await?;
+    let text = format!("drained and removed {}", join(machines));
+    Ok(Output::new(text, json!({ "drained": machines })))
+}
+
+pub(crate) async fn back_up(
+    admin: &Admin,
+    dir: &Path,
+    without_quorum: bool,
+) -> Result<Output, Failure> {
+    let info = if without_quorum {
+        admin.backup_without_quorum(dir).await?
+    } else {
+        admin.backup(dir).await?
+    };
+    Ok(backup_output("saved", &info))
+}
+
 async fn recreate(admin: &Admin, is_confirmed: bool) -> Result<Output, Failure> {
     let groups = admin.status().await?.groups;
     let missing = groups.iter().filter(|status| status.replicas.is_empty());
@@ -278,9 +305,9 @@ async fn recreate(admin: &Admin, is_confirmed: bool) -> Result<Output, Failure> 
     Ok(Output::new(text, json!({ "recreated": shards })))
 }
 
-pub(crate) fn backup_output(action: &str, info: BackupInfo) -> Output {
+pub(crate) fn backup_output(action: &str, info: &BackupInfo) -> Output {
     let text = format!("{action} {} ({})", count_of(info.shards, "shard"), HumanBytes(info.bytes));
-    Output::new(text, json!(info))
+    with_description(Output::new(text, json!(info)), &info.description)
 }
 
 fn readdress_output(dir: &Path, address: &Endpoint) -> Output {

@@ -1,9 +1,10 @@
 //! Prints the status of a sharded cluster.
 
-use jraft_cluster::admin::{ClusterStatus, MachineStatus, Problem, format_bytes, format_uptime};
+use jraft_cluster::admin::{ClusterStatus, MachineStatus, Problem};
+use jraft_core::internal::health::{format_bytes, format_seconds};
 use serde_json::json;
 
-use crate::output::{Output, align, count_of, join, or_dash};
+use crate::output::{Output, align, count_of, join, or_dash, transfer_lines};
 
 const MAX_LISTED_MOVES: usize = 8;
 /// The width of the column with the severity of each problem.
@@ -14,6 +15,7 @@ pub(crate) fn output(status: &ClusterStatus) -> Output {
         vec![format!("{}. {}", status.verdict, status.summary)],
         problem_lines(status),
         machine_table(&status.machines),
+        transfer_lines(&status.transfer_table()),
         move_table(status),
         status.describe_settings(),
     ];
@@ -43,7 +45,7 @@ fn machine_table(machines: &[MachineStatus]) -> Vec<String> {
     let has_engine = machines.iter().any(|machine| machine.database_engine.is_some());
     let database = if has_engine { "DATABASE" } else { "" };
     let header = [
-        "MACHINE", "STATE", "ZONE", "VERSION", "UPTIME", "SHARDS", "LEADS", "DATA", "FREE",
+        "MACHINE", "STATE", "ZONE", "VERSION", "UPTIME", "SHARDS", "LEADS", "DATA", "USABLE",
         database, metadata,
     ];
     let mut rows = vec![header.map(String::from)];
@@ -53,11 +55,11 @@ fn machine_table(machines: &[MachineStatus]) -> Vec<String> {
             machine.state(),
             or_dash(machine.zone.as_ref()),
             or_dash(machine.app_version),
-            or_dash(machine.uptime.map(format_uptime)),
+            or_dash(machine.uptime.map(format_seconds)),
             machine.shards.to_string(),
             machine.leaders.to_string(),
             or_dash(machine.disk.map(|disk| format_bytes(disk.data_bytes))),
-            or_dash(machine.disk.map(|disk| format_bytes(disk.free_bytes))),
+            or_dash(machine.disk.map(|disk| format_bytes(disk.usable_bytes))),
             machine.database_engine.clone().unwrap_or_default(),
             machine.metadata.clone(),
         ]);
@@ -70,16 +72,11 @@ fn move_table(status: &ClusterStatus) -> Vec<String> {
     if count == 0 {
         return Vec::new();
     }
-    let mut rows = vec![["MOVING", "FROM", "TO", "COPIED"].map(String::from)];
+    let mut rows = vec![["MOVING", "FROM", "TO"].map(String::from)];
     for group in status.moves().take(MAX_LISTED_MOVES) {
-        rows.push([
-            group.group.to_string(),
-            join(&group.leaving),
-            join(&group.joining),
-            format_bytes(group.copied_bytes),
-        ]);
+        rows.push([group.group.to_string(), join(&group.leaving), join(&group.joining)]);
     }
-    let mut lines = align(&rows, |column| column == 3);
+    let mut lines = align(&rows, |_| false);
     if count > MAX_LISTED_MOVES {
         lines.push(format!("and {}", count_of(count - MAX_LISTED_MOVES, "more move")));
     }

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use jraft_core::admin::GroupResults;
+use jraft_core::internal::health::TransferTable;
 use jraft_core::members::Endpoint;
 use jraft_core::{Error, GroupId, PeerId, RaftError, Rejection, Status};
 use serde_json::{Value, json};
@@ -257,6 +258,20 @@ fn ask(prompt: &str) -> io::Result<String> {
     let mut input = String::new();
     io::stdin().read_line(&mut input)?;
     Ok(input)
+}
+
+/// Formats the table of transfers. There are no lines if it is empty.
+pub(crate) fn transfer_lines(table: &TransferTable<'_>) -> Vec<String> {
+    if table.rows.is_empty() {
+        return Vec::new();
+    }
+    let mut rows = vec![TransferTable::COLUMNS.map(str::to_uppercase)];
+    rows.extend(table.rows.iter().map(|row| row.cells()));
+    let mut lines = align(&rows, |column| (4..7).contains(&column));
+    if table.omitted > 0 {
+        lines.push(format!("and {}", count_of(table.omitted, "more transfer")));
+    }
+    lines
 }
 
 /// Aligns the cells of a table, and returns its lines. The columns for which `is_number` holds are

@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::admin::Admin;
 use crate::args::Filter;
 use crate::cluster_status;
-use crate::output::{Failure, Output, align, count_of, join, or_dash};
+use crate::output::{Failure, Output, align, count_of, join, or_dash, transfer_lines};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const INCOMPLETE_REASON: &str = "A process in PEERS has not listed its groups. The others report:";
@@ -196,6 +196,7 @@ pub(crate) fn format_processes(health: &InventoryHealth) -> String {
     }
     let table = align(&rows, |column| (1..4).contains(&column)).join("\n");
     let mut text = format!("{}. {}\n\n{table}\n", health.verdict, health.summary);
+    text += &format_transfers(&health.groups);
     if let Some(versions) = versions {
         text += &format!("\n{versions}");
     }
@@ -233,6 +234,7 @@ fn format_members(group: &GroupHealth) -> String {
     let mut rows = vec![header.map(str::to_owned)];
     rows.extend(group.members.iter().map(member_row));
     text += &format!("\n\n{}\n", align(&rows, |column| (3..8).contains(&column)).join("\n"));
+    text += &format_transfers(std::slice::from_ref(group));
 
     let mut members_by_warning = BTreeMap::<_, Vec<_>>::new();
     for member in &group.members {
@@ -256,6 +258,12 @@ fn format_members(group: &GroupHealth) -> String {
         text += &format!("\n{versions}");
     }
     text.trim_end().to_owned()
+}
+
+/// Returns a paragraph with the transfers of `groups`, or nothing.
+fn format_transfers(groups: &[GroupHealth]) -> String {
+    let lines = transfer_lines(&GroupHealth::transfer_table(groups));
+    if lines.is_empty() { String::new() } else { format!("\n{}\n", lines.join("\n")) }
 }
 
 fn member_row(member: &MemberHealth) -> [String; 9] {

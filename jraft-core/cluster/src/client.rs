@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use jraft_core::client::{Api, Client, GroupClient};
 use jraft_core::env::MonoTime;
+use jraft_core::internal::GroupClientExt;
 use jraft_core::members::Endpoint;
 use jraft_core::{Error, RaftError, Rejection, RequestId, Runtime, Status};
 use parking_lot::Mutex;
 
-use crate::directory::{Directory, FAULT_TIME, parse_addresses};
+use crate::directory::{Directory, FAULT_TIME, RoundListener, parse_addresses};
 use crate::error::{ErrorDetails, ensure};
 use crate::placement::{Assignment, Change, Group, Placement, PlacementApp, Version, slot_of};
 use crate::protocol::ReplicaState;
@@ -21,6 +22,9 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new client waits for the other machines, once one has responded.
 const FIRST_ROUND_TIME: Duration = Duration::from_millis(100);
+/// How long the calls to a shard that is down may remain pending. A member that has no leader
+/// rejects a command in this time, so that its outcome is known.
+const LAST_RESPONSE_TIME: Duration = Duration::from_millis(200);
 
 /// Calls the shards of a cluster. Cloning is cheap.
 ///
@@ -87,6 +91,7 @@ impl<P: Api> ClusterClient<P> {
     /// Returns a client whose calls may take this long, including all retries. Default: 10 s.
     ///
     /// Once a shard has had no leader for that time, and for at least 3 s, its calls fail at once.
+    /// Those that are pending then time out.
     #[must_use = "this returns the modified client"]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { router: Router::new(&self.router.directory, timeout), ..self.clone() }
@@ -229,10 +234,8 @@ impl<P: Api> Shard<P> {
         placement.assignment(self.group()).is_some_and(Assignment::is_new)
     }
 
-    /// Returns whether the shard has had no leader for longer than a call would wait for one.
     fn is_down(&self) -> bool {
-        let router = &self.cluster.router;
-        router.directory.leaderless_for(self.group()) > router.timeout.max(FAULT_TIME)
+        self.cluster.router.is_down(self.group())
     }
 
     /// Records a successful call as a sign that the shard has a leader, and a timeout as a sign
@@ -287,7 +290,15 @@ struct ReplicasVersion {
 
 impl<P: Api> Router<P> {
     pub(crate) fn new(directory: &Arc<Directory>, timeout: Duration) -> Arc<Self> {
-        Arc::new(Self { directory: Arc::clone(directory), timeout, routes: Mutex::default() })
+        let router = Self { directory: Arc::clone(directory), timeout, routes: Mutex::default() };
+        let router = Arc::new(router);
+        directory.add_listener(Arc::<Self>::downgrade(&router));
+        router
+    }
+
+    /// Returns whether a group has had no leader for longer than a call would wait for one.
+    fn is_down(&self, group: Group) -> bool {
+        self.directory.leaderless_for(group) > self.timeout.max(FAULT_TIME)
     }
 
     /// Returns the client of a group. It follows a move by itself, but is replaced after one, in
@@ -344,6 +355,17 @@ impl<P: Api> Router<P> {
             (has_no_replica, is_down, is_moving, is_remote)
         });
         machines.into_iter().map(Endpoint::to_string).collect::<Vec<_>>().join(",")
+    }
+}
+
+impl<P: Api> RoundListener for Router<P> {
+    /// Ends the calls to the shards that are down. A caller may have queued others behind them.
+    fn on_round(&self) {
+        for (group, route) in self.routes.lock().range(Group::Shard(0)..) {
+            if self.is_down(*group) {
+                route.client.time_out_calls(LAST_RESPONSE_TIME);
+            }
+        }
     }
 }
 

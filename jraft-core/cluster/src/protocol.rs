@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, ErrorDetails, Result};
-use crate::placement::{Group, Machine, Placement, Version};
+use crate::placement::{Group, Machine, MachineSpace, Placement, Version};
 
 /// The size of the parts in which files are transferred.
 pub(crate) const CHUNK_BYTES: usize = 512 << 10;
@@ -137,6 +137,7 @@ pub(crate) struct Health {
     /// The part of the last seconds in which its event loop was late.
     pub(crate) paused_percent: u32,
     pub(crate) disk_usage: Option<DiskUsage>,
+    pub(crate) space: Option<Arc<MachineSpace>>,
     pub(crate) is_low_on_space: bool,
     /// The age of its oldest incomplete disk write.
     pub(crate) disk_stall: Duration,
@@ -146,6 +147,8 @@ pub(crate) struct Health {
     pub(crate) problems: BTreeMap<Group, String>,
     /// The machines that have not responded to its last probe.
     pub(crate) down: BTreeSet<Endpoint>,
+    /// For how long each of those has not responded.
+    pub(crate) down_for: BTreeMap<Endpoint, Duration>,
     /// The machines that it has not reached for several seconds, each with the last error.
     pub(crate) unreachable: BTreeMap<Endpoint, String>,
     /// The unhealthy replicas of the groups that it leads, by machine.
@@ -174,9 +177,13 @@ impl Health {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DiskUsage {
-    /// The size of all files in the data directory, including the preallocated log.
+    /// The size of all files in the data directory, including the preallocated log, but without the
+    /// space that a database can reuse.
     pub data_bytes: u64,
-    /// The free space of the file system.
+    /// The size that the data can reach until only the reserve, `min_free_disk_bytes`, is free. It
+    /// is less than `data_bytes` if that has happened.
+    pub usable_bytes: u64,
+    /// The free space of the file system, and the space that a database can reuse.
     pub free_bytes: u64,
     /// The size of the file system.
     pub total_bytes: u64,
@@ -202,6 +209,11 @@ impl Report {
     /// Returns the generation in which the machine runs its replicas, once it is a member.
     pub(crate) fn generation(&self) -> Option<u64> {
         self.version.map(|version| version.generation)
+    }
+
+    /// Returns this machine's part of the input of [`Space::new`](crate::placement::Space::new).
+    pub(crate) fn space_of_machine(&self) -> (Endpoint, Option<Arc<MachineSpace>>) {
+        (self.address.clone(), self.health.space.clone())
     }
 }
 

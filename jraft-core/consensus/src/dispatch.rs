@@ -92,7 +92,7 @@ impl NodeState {
             Event::Applied(applied_hash) => self.health.applied_hashes.add(applied_hash),
             Event::StuckCall(method, elapsed) => self.on_stuck_call(method, elapsed, step),
             Event::CallReturned => self.health.fsm.on_call_returned(),
-            Event::LowSpace(is_low) => self.on_low_space(is_low, step),
+            Event::LowSpace(user, is_low) => self.on_low_space(user, is_low, step),
             Event::StateDiverged(index) => self.health.state_diverged_at = index,
             Event::LogTimeKnown { term, time_ms } => self.on_log_time_known(term, time_ms, step),
 

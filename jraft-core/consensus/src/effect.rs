@@ -376,6 +376,8 @@ pub enum SnapshotWork {
         last: Box<ConfigurationEntry>,
         /// Where the leader serves the files.
         uri: SnapshotUri,
+        /// Whether the node has a database that it should keep until the download is complete.
+        has_own_database: bool,
     },
     /// Publishes the draft as the latest snapshot.
     Publish {

@@ -133,8 +133,8 @@ pub enum Event {
     StuckCall(FsmMethod, Duration),
     /// The call that `StuckCall` reported has returned.
     CallReturned,
-    /// Whether the disk of the database has less free space than the option `min_free_disk_bytes`.
-    LowSpace(bool),
+    /// Whether the log or the database is almost out of disk space.
+    LowSpace(DiskUser, bool),
     /// A comparison of the members' state hashes found a mismatch at this index.
     StateDiverged(LogIndex),
     /// The state machine of a new leader has applied all entries of earlier terms. The group time
@@ -177,4 +177,13 @@ pub enum Event {
     },
     /// This node has asked the leader about its membership, or has failed to.
     Join(JoinProgress),
+}
+
+/// What can run low on disk space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskUser {
+    /// Its disk has less free space than the option `min_free_disk_bytes`.
+    Database,
+    /// It cannot grow, and has almost filled the space that it has preallocated.
+    Log,
 }

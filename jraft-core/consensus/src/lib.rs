@@ -136,5 +136,5 @@ pub use outcome::{Committed, Outcome, Reply};
 pub use rejection::Rejection;
 pub use report::{
     Check, ElectionMetrics, LogMetrics, NodeMetrics, NodeReport, PeerReport, ProposalMetrics,
-    ReadMetrics, ReplicationState,
+    ReadMetrics, ReplicationState, TransferKind, TransferReport,
 };

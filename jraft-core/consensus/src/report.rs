@@ -61,9 +61,13 @@ pub struct NodeReport {
     /// The last index included in the backup that the node keeps, or else in its newest snapshot.
     /// 0 if it has neither, and for a `StoredApp`, which saves only checkpoints.
     pub full_snapshot: LogIndex,
-    /// The number of snapshots that the node has captured for a peer or a backup, and is still to
-    /// stream. Each holds a view of the database, or a copy of the state.
-    pub open_exports: usize,
+    /// The snapshots that the node is sending to peers and backups. A transfer that waits for its
+    /// turn to start is not listed.
+    #[serde(default)]
+    pub transfers: Vec<TransferReport>,
+    /// Why the leader accepts only commands that free space, if it does.
+    #[serde(default)]
+    pub space_shortage: Option<String>,
     /// The number of additional voters that can fail before the group loses its quorum. Only voters
     /// that pass all checks count. Set only on the leader.
     pub failure_tolerance: Option<u64>,
@@ -157,6 +161,78 @@ impl NodeReport {
                 difference_ms.saturating_add(500) / 1000
             )
         })
+    }
+}
+
+/// A snapshot that a node is sending.
+#[non_exhaustive]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransferReport {
+    /// Why it is sent.
+    pub kind: TransferKind,
+    /// The sender.
+    pub from: PeerId,
+    /// The receiver, unless this is a backup.
+    pub to: Option<PeerId>,
+    /// The bytes that the receiver has read.
+    pub sent_bytes: u64,
+    /// The size of the snapshot, or 0 if that is unknown. For a stream, this is an estimate until
+    /// the sender has read all of its state.
+    pub total_bytes: u64,
+    /// Time since this attempt started.
+    pub age_ms: u64,
+    /// The number of earlier attempts that have failed. For a peer, only those of this leader
+    /// count.
+    pub restarts: u32,
+    /// The disk space in which the sender buffers the stream, until the transfer ends.
+    pub spilled_bytes: u64,
+    /// Whether the sender still reads its database, which cannot reuse the space of changed rows
+    /// meanwhile.
+    pub holds_view: bool,
+}
+
+impl TransferReport {
+    /// Describes a transfer that has just started.
+    pub const fn new(kind: TransferKind, from: PeerId, to: Option<PeerId>) -> Self {
+        Self {
+            kind,
+            from,
+            to,
+            sent_bytes: 0,
+            total_bytes: 0,
+            age_ms: 0,
+            restarts: 0,
+            spilled_bytes: 0,
+            holds_view: false,
+        }
+    }
+}
+
+/// Why a node sends a snapshot.
+#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TransferKind {
+    /// A member has lost its data, or needs entries that are compacted.
+    Repair,
+    /// A node is being added to the group, as when a replica moves to another machine.
+    Move,
+    /// An operator is taking a backup.
+    Backup,
+    /// A kind that this version of the library does not know, reported by a newer node.
+    #[serde(other)]
+    Unknown,
+}
+
+impl TransferKind {
+    /// Returns the name that JSON and metrics use, such as `repair`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Repair => "repair",
+            Self::Move => "move",
+            Self::Backup => "backup",
+            Self::Unknown => "unknown",
+        }
     }
 }
 
@@ -255,7 +331,10 @@ pub struct LogMetrics {
     pub database_bytes: u64,
     /// The free space on the disk of those databases, or 0 if there are none.
     pub disk_free_bytes: u64,
-    /// Whether that is less than the option `min_free_disk_bytes`.
+    /// The part of `database_bytes` that holds no data, and that new data can reuse.
+    pub reusable_bytes: u64,
+    /// Whether the free space is less than the option `min_free_disk_bytes`, or the log has no room
+    /// for its next segment and will soon need it.
     pub is_low_on_space: bool,
     /// The number of fsyncs of the log and the Raft metadata.
     pub fsyncs: u64,

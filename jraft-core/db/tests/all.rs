@@ -17,4 +17,5 @@ mod sqlite_histories;
 mod stores;
 mod support;
 mod test_app;
+mod transfers;
 mod versions;

@@ -1,10 +1,11 @@
 //! Streams to peers and backups, and backups of stopped members.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use jraft_core::backup::{self, BackupError, Target};
+use jraft_core::backup::{self, BackupError, BackupKind, Target};
 use jraft_core::internal::{Part, RaftGroupBuilderExt, StoppedDirectory, TargetExt};
 use jraft_core::memory::Network;
 use jraft_core::{Runtime, block_on};
@@ -18,6 +19,8 @@ use crate::support::{MIB, assert_contains, used_bytes, wait_until};
 on_each_table!(
     repair_needs_no_copy_on_either_side_and_repeats_failed_import,
     backup_needs_no_copy_and_keeps_request_ids,
+    backup_without_quorum_takes_newest_running_copy,
+    only_the_owner_can_access_data_and_backups,
     restore_is_repeated_after_damaged_backup_or_failed_import,
     backup_of_stopped_member_has_writes_that_only_its_log_has,
     backup_of_stopped_member_has_writes_that_only_its_database_has,
@@ -25,7 +28,7 @@ on_each_table!(
 );
 
 /// More than the buffers of a stream hold.
-const LARGE_BYTES: usize = 9 << 20;
+pub(crate) const LARGE_BYTES: usize = 9 << 20;
 
 fn admin() -> Runtime {
     runtime(&Network::new(), /* is_low_on_space */ false)
@@ -55,16 +58,16 @@ fn verify(dir: &Path) -> Result<u64, BackupError> {
     block_on(backup::verify(&admin(), dir, Arc::new(|_| {}))).map(|table| table.bytes())
 }
 
-fn restore<S: Table, const VERSION: u32>(backup: &Path) -> Cluster {
+pub(crate) fn restore<S: Table, const VERSION: u32>(backup: &Path) -> Cluster {
     let mut cluster = Cluster::stopped("a:1");
     cluster.start_with::<S, VERSION, ORIGINAL>(0, cluster.builder(0).recover_from(backup));
     cluster
 }
 
 #[track_caller]
-fn assert_has_no_copy(cluster: &Cluster, i: usize) {
+pub(crate) fn assert_has_no_copy(cluster: &Cluster, i: usize) {
     assert!(used_bytes(&cluster.data_dir(i).join("snapshot")) < MIB);
-    wait_until(|| cluster.member(i).node().report().open_exports == 0);
+    wait_until(|| cluster.member(i).node().report().transfers.is_empty());
 }
 
 fn copy_dir(from: &Path, to: &Path) {
@@ -106,6 +109,44 @@ fn backup_needs_no_copy_and_keeps_request_ids<S: Table>() {
     assert_has_no_copy(&restored, 0);
     assert!(restored.contents() == cluster.contents());
     assert_eq!(restored.member(0).propose_once(id, add("once")).unwrap(), reply);
+}
+
+fn backup_without_quorum_takes_newest_running_copy<S: Table>() {
+    let mut cluster = Cluster::stopped("a:1,b:1,c:1,d:1");
+    cluster.start::<S, 1, ORIGINAL>(&[0, 1, 2, 3]);
+    cluster.member(0).propose(add("on all")).unwrap();
+    cluster.contents();
+    let description = block_on(backup::describe(&admin(), back_up(&cluster))).unwrap().unwrap();
+    assert_eq!((description.kind, description.app_version), (BackupKind::OneInstant, Some(1)));
+    assert!(description.taken_at.starts_with("20"), "{description}");
+
+    cluster.stop(&[0]);
+    cluster.member(1).propose(add("not on the first")).unwrap();
+    let contents = cluster.contents();
+    cluster.stop(&[1, 2, 3]);
+    cluster.start::<S, 1, ORIGINAL>(&[0, 1]);
+
+    let dir = cluster.data_dir(8);
+    let runtime = runtime(&cluster.network, /* is_low_on_space */ false);
+    let target = block_on(Target::create(&runtime, &dir)).unwrap().allow_without_quorum();
+    block_on(target.download_group(&"g".parse().unwrap(), &cluster.conf.parse().unwrap())).unwrap();
+    block_on(target.complete()).unwrap();
+    let description = block_on(backup::describe(&admin(), &dir)).unwrap().unwrap();
+    assert_contains(description, "without a quorum of g");
+    assert_eq!(restore::<S, 1>(&dir).contents(), contents);
+}
+
+fn only_the_owner_can_access_data_and_backups<S: Table>() {
+    let cluster = Cluster::of_one::<S>();
+    cluster.member(0).propose(add("secret")).unwrap();
+    block_on(cluster.member(0).node().snapshot()).unwrap();
+    let mut paths = vec![cluster.data_dir(0), back_up(&cluster)];
+    while let Some(path) = paths.pop() {
+        // The member may have deleted a temporary file meanwhile.
+        let mode = path.metadata().map_or(0, |metadata| metadata.permissions().mode());
+        assert_eq!(mode & 0o077, 0, "{}", path.display());
+        paths.extend(fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path()));
+    }
 }
 
 fn restore_is_repeated_after_damaged_backup_or_failed_import<S: Table>() {

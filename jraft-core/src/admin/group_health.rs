@@ -9,7 +9,7 @@ use std::fmt;
 use std::time::Duration;
 
 use jraft_consensus::health::report::spare_voters;
-use jraft_consensus::{Check, NodeMetrics, NodeReport, PeerReport};
+use jraft_consensus::{Check, NodeMetrics, NodeReport, PeerReport, TransferReport};
 use jraft_spi::metrics::HistogramSnapshot;
 use jraft_spi::{Configuration, GroupId, LogId, LogIndex, PeerId, Term};
 use serde::Serialize;
@@ -18,6 +18,7 @@ use super::group_problems::Subject;
 use super::inventory::NodeReportExt;
 use super::inventory::{Group, Inventory, Listing, SPLIT_BRAIN_ADVICE, are_in_different_groups};
 use super::problem::{Problem, ProblemKind, Verdict, format_duration};
+use super::transfer_table::TransferTable;
 use super::upgrade_state::UpgradeState;
 
 #[derive(Clone, Debug, Serialize)]
@@ -39,6 +40,8 @@ pub struct GroupHealth {
     pub problems: Vec<Problem>,
     /// The members in configuration order, then any other nodes with this group name.
     pub members: Vec<MemberHealth>,
+    /// The snapshots that its nodes are sending.
+    pub transfers: Vec<TransferReport>,
     /// The node from which `load` was read, and its metrics.
     #[serde(skip)]
     pub metrics: Option<(PeerId, NodeMetrics)>,
@@ -192,10 +195,18 @@ impl GroupHealth {
             app_versions: UpgradeState::of([group], leader.is_some()),
             problems,
             members,
+            transfers: group.nodes.values().flat_map(|node| node.transfers.clone()).collect(),
             metrics: metrics.map(|metrics| (status.id.clone(), metrics.clone())),
         };
         health.summary = health.summarize(view);
         health
+    }
+
+    pub fn transfer_table(groups: &[Self]) -> TransferTable<'_> {
+        let groups = groups.iter().filter(|health| !health.transfers.is_empty());
+        TransferTable::new(
+            groups.map(|health| (&health.group, health.group.to_string(), &*health.transfers)),
+        )
     }
 
     /// Returns the causes of all problems in one line.

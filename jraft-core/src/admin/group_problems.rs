@@ -72,6 +72,8 @@ impl<'a> Subject<'a> {
             view.failed_checks.get(&Check::Leader)?.clone()
         } else if let Some(failure) = view.failed_checks.get(&Check::Leader) {
             format!("{}: {failure}", view.status.id)
+        } else if let Some(shortage) = &view.space_shortage {
+            shortage.clone()
         } else if view.status.is_quorum(|voter| self.accepts_entries(voter)) {
             let failure =
                 [Check::Disk, Check::Log].iter().find_map(|check| view.failed_checks.get(check))?;
@@ -259,7 +261,11 @@ impl<'a> Subject<'a> {
             // In a group without a leader, the other checks fail on all members.
             _ => self.leader.is_some(),
         };
-        match node.failed_checks.iter().find(is_own_problem) {
+        // A lack of space explains why a member is behind.
+        let is_consequence = |(check, _): &(&Check, &String)| {
+            !matches!(check, Check::Member | Check::Disk | Check::Space)
+        };
+        match node.failed_checks.iter().filter(is_own_problem).min_by_key(is_consequence) {
             Some((check, reason)) => problem(
                 kind_of_failure(*check, node),
                 &format!("fails the check `{check}`"),

@@ -18,6 +18,7 @@ mod route_table;
 mod sql;
 #[cfg(test)]
 mod tests;
+mod transfer_table;
 mod upgrade_state;
 
 #[doc(inline)]
@@ -34,8 +35,11 @@ pub(crate) mod health {
     pub use super::group_health::{GroupHealth, Load, MemberHealth, MemberRole, Membership};
     pub use super::inventory::{Group, Inventory, Listing, NodeReportExt};
     pub use super::inventory_health::{InventoryHealth, ProcessHealth, SharedProblem};
-    pub use super::problem::{DISK_STALL_LIMIT, Problem, format_duration};
+    pub use super::problem::{
+        DISK_STALL_LIMIT, Problem, format_bytes, format_duration, format_seconds,
+    };
     pub use super::records::ClusterRecords;
+    pub use super::transfer_table::{TransferRow, TransferTable};
     pub use super::upgrade_state::UpgradeState;
     pub use crate::service::admin::reports::ProcessReport;
     pub use crate::service::{ClusterMonitor, ClusterView};

@@ -91,12 +91,14 @@ pub enum ProblemKind {
     Blocked,
     /// A process does not run one of its groups.
     NotRunning,
-    /// A member has lost its data, and is not repaired yet.
+    /// A member has lost its data, or has discarded it for a newer copy, and is not repaired yet.
     NoData,
     /// A member lags, or fails another check.
     NotReady,
     /// A shard has fewer replicas than the cluster's setting.
     TooFewReplicas,
+    /// A shard needs another replica, and no machine has the disk space for it.
+    NoRoom,
     /// A shard would lose its quorum with one zone.
     QuorumInZone,
     /// A TLS certificate expires within six hours.
@@ -208,4 +210,21 @@ pub fn format_duration(duration: Duration) -> String {
         (seconds @ ..172_800, _) => format!("{} hours", seconds / 3600),
         (seconds, _) => format!("{} days", seconds / 86_400),
     }
+}
+
+/// Like [`format_duration`], but in whole seconds or a larger unit.
+pub fn format_seconds(duration: Duration) -> String {
+    match duration.as_secs() {
+        seconds @ ..10 => format!("{seconds} s"),
+        _ => format_duration(duration),
+    }
+}
+
+/// Formats a size with a binary unit, such as `1.5 GiB`.
+pub fn format_bytes(bytes: u64) -> String {
+    const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+    let power = bytes.max(1).ilog(1024);
+    let value = bytes as f64 / 1024_u64.pow(power) as f64;
+    let decimals = usize::from(power > 0 && value < 10.0);
+    format!("{value:.decimals$} {}", UNITS[power as usize])
 }

@@ -194,9 +194,11 @@ impl CliService {
 }
 
 /// Returns whether both `voter` itself and the leader report it as healthy. If `view` is not the
-/// leader's report, the members' health is unknown, and leadership stays where it is.
+/// leader's report, the members' health is unknown, and leadership stays where it is. It also stays
+/// while the leader sends a snapshot to a peer, which its successor would have to start again.
 fn is_healthy_voter(group: &Group, view: &NodeReport, voter: &PeerId) -> bool {
     view.status.is_leader()
+        && view.transfers.iter().all(|transfer| transfer.to.is_none())
         && view.peers_unfit_to_lead().all(|peer| peer != voter)
         && group.nodes.get(voter).is_some_and(NodeReport::is_ready)
 }

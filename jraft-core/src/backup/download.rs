@@ -11,17 +11,20 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{FuturesOrdered, FuturesUnordered};
+use jraft_consensus::NodeReport;
 use jraft_consensus::admission::hold::MAX_HOLD_TIME;
+use jraft_consensus::snapshot::send::MAX_INTERRUPTION;
 use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::snapshot::SnapshotTable;
 use jraft_spi::{Configuration, Endpoint, GroupId, RaftError, Status};
 
 use super::target::Part;
-use super::{BackupError, Target};
+use super::{BackupError, BackupKind, Description, Target};
 use crate::admin::CliService;
+use crate::admin::health::Inventory;
 use crate::service::UserClient;
 use crate::service::admin::backup::{
-    BACKUP_RPC, BackupRequest, BackupStep, CHUNK_BYTES, MAX_STREAMS, SESSION_TIMEOUT,
+    BACKUP_RPC, BackupRequest, BackupStep, CHUNK_BYTES, MAX_STREAMS, Replica,
 };
 use crate::service::admin::codec::encode;
 use crate::service::admin::{REQUEST_TIMEOUT, rpc_status};
@@ -37,13 +40,33 @@ const CAPTURE_RETRY_TIME: Duration = Duration::from_secs(20);
 const MAX_RESTARTS: u32 = 3;
 const CHUNKS_IN_FLIGHT: u64 = 4;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
-const MAX_CHUNK_RETRIES: u32 = 3;
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 const CHUNK_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// The address of the leader of each group.
-pub type Leaders = BTreeMap<GroupId, Endpoint>;
+/// The process from which each group is downloaded, and its replica there.
+pub type Sources = BTreeMap<GroupId, (Endpoint, Replica)>;
 
-type FindLeaders<'a> = dyn Fn() -> BoxFuture<'a, Result<Leaders, Status>> + Sync + 'a;
+type FindSources<'a> = dyn Fn() -> BoxFuture<'a, Result<Sources, Status>> + Sync + 'a;
+
+/// The result of a download of several groups.
+#[derive(Debug)]
+pub struct Downloaded {
+    /// The table of each part.
+    pub tables: Vec<SnapshotTable>,
+    /// When and how they were captured. It lacks the application version.
+    pub description: Description,
+}
+
+/// Returns the process of the replica with the newest log, among those that can export their state.
+pub fn newest_copy<'a>(replicas: impl Iterator<Item = &'a NodeReport>) -> Option<&'a Endpoint> {
+    let can_export = |replica: &&NodeReport| {
+        let is_ahead = replica.database_ahead_of_log.is_some();
+        let has_log = replica.status.last_log.index.0 > 0;
+        has_log && !replica.lost_database && !is_ahead && replica.status.halted.is_none()
+    };
+    let newest = replicas.filter(can_export).max_by_key(|replica| replica.status.last_log)?;
+    Some(newest.status.id.endpoint())
+}
 
 impl Target {
     /// Downloads one group, with every write that was acknowledged before the call. `members` lists
@@ -53,60 +76,90 @@ impl Target {
     /// for milliseconds, and at most for two seconds per attempt.
     ///
     /// # Errors
-    /// Returns [`BackupError::Remote`] if the group cannot be captured for 20 s, or if the
-    /// transfer fails four times, and [`BackupError::Local`] if the directory cannot be written.
+    /// Returns [`BackupError::Remote`] if the group cannot be captured for 20 s, if the transfer
+    /// fails four times, or if the leader needs the disk space that the backup holds (`ENOSPC`).
+    /// Returns [`BackupError::Local`] if a write to the directory fails, or hangs for a minute.
     /// With TLS, the runtime needs an administrator's certificate.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the leader releases the state after ten seconds.
+    /// If the future is dropped, the leader releases the state after 30 s.
     pub async fn download_group(
         &self,
         group: &GroupId,
         members: &Configuration,
     ) -> Result<SnapshotTable, BackupError> {
-        let cli = &CliService::new(&self.runtime);
-        let find_leader = || async move {
-            let leader = cli.get_leader(group, members).await?;
-            Ok([(group.clone(), leader.endpoint().clone())].into())
-        };
+        let find_source =
+            || async move { Ok([(group.clone(), self.find_source(group, members).await?)].into()) };
         let parts = [Part { group: group.clone(), subdir: None }];
-        Ok(self.download(&parts, find_leader).await?.remove(0))
+        let Downloaded { mut tables, description } = self.download(&parts, find_source).await?;
+        self.run_step(|disk, dir| description.store(disk, dir)).await?;
+        Ok(tables.remove(0))
     }
 
-    /// Downloads groups as of one instant during the call, and returns the table of each part.
+    async fn find_source(
+        &self,
+        group: &GroupId,
+        members: &Configuration,
+    ) -> Result<(Endpoint, Replica), Status> {
+        let cli = CliService::new(&self.runtime);
+        let error = match cli.get_leader(group, members).await {
+            Ok(leader) => return Ok((leader.endpoint().clone(), Replica::Leader)),
+            Err(error) => Status::from(error),
+        };
+        if self.needs_quorum {
+            return Err(error);
+        }
+        let inventory = Inventory::new(Some(group.clone()));
+        let inventory = cli.discover(inventory, members.peers(), REQUEST_TIMEOUT).await;
+        let replicas = inventory.groups.values().flat_map(|group| group.nodes.values());
+        let process = newest_copy(replicas).ok_or(error)?;
+        Ok((process.clone(), Replica::WithoutQuorum))
+    }
+
+    /// Downloads groups as of one instant during the call.
     ///
     /// Their commands wait while the leaders capture the states: normally for milliseconds, and at
-    /// most for two seconds per attempt. `find_leaders` is called before each attempt. A group that
+    /// most for two seconds per attempt. `find_sources` is called before each attempt. A group that
     /// runs a `StateMachine` does not wait, and is saved at an instant of its own.
     ///
     /// # Errors
     /// Fails like [`download_group`](Self::download_group).
-    pub(crate) async fn download<F: Future<Output = Result<Leaders, Status>> + Send>(
+    pub(crate) async fn download<F: Future<Output = Result<Sources, Status>> + Send>(
         &self,
         parts: &[Part],
-        find_leaders: impl Fn() -> F + Sync,
-    ) -> Result<Vec<SnapshotTable>, BackupError> {
-        self.download_boxed(parts, &|| Box::pin(find_leaders())).await
+        find_sources: impl Fn() -> F + Sync,
+    ) -> Result<Downloaded, BackupError> {
+        self.download_boxed(parts, &|| Box::pin(find_sources())).await
     }
 
     #[inline(never)]
     fn download_boxed<'a>(
         &'a self,
         parts: &'a [Part],
-        find_leaders: &'a FindLeaders<'a>,
-    ) -> BoxFuture<'a, Result<Vec<SnapshotTable>, BackupError>> {
+        find_sources: &'a FindSources<'a>,
+    ) -> BoxFuture<'a, Result<Downloaded, BackupError>> {
         Box::pin(async move {
             let mut restarts = 0;
             loop {
-                let attempt =
-                    self.capture(parts, find_leaders).await.map_err(BackupError::Remote)?;
+                let attempt = self
+                    .capture(parts, find_sources, restarts)
+                    .await
+                    .map_err(BackupError::Remote)?;
+                let description = attempt.describe(parts);
                 let result = tokio::select! {
                     biased;
                     result = self.download_parts(&attempt, parts) => result,
                     never = attempt.renew_forever() => never,
                 };
                 attempt.close().await;
-                let Err(error) = result else { return result };
+                let error = match result {
+                    Ok(tables) => return Ok(Downloaded { tables, description }),
+                    // Deleting the files would hang too. The next backup does that.
+                    Err(BackupError::Local(error)) if error.kind() == io::ErrorKind::TimedOut => {
+                        return Err(error.into());
+                    }
+                    Err(error) => error,
+                };
 
                 // An incomplete backup only takes space.
                 self.clear().await?;
@@ -124,17 +177,18 @@ impl Target {
     async fn capture(
         &self,
         parts: &[Part],
-        find_leaders: &FindLeaders<'_>,
+        find_sources: &FindSources<'_>,
+        restarts: u32,
     ) -> Result<Attempt, Status> {
         let env = self.runtime.env();
         let deadline = env.clock.now() + CAPTURE_RETRY_TIME;
         let mut hold_time = FIRST_HOLD_TIME;
         loop {
             let attempt =
-                find_leaders().await.and_then(|leaders| Attempt::new(self, parts, &leaders));
+                find_sources().await.and_then(|sources| Attempt::new(self, parts, sources));
             let error = match attempt {
                 Ok(attempt) => {
-                    let Err(error) = attempt.hold_and_confirm(hold_time).await else {
+                    let Err(error) = attempt.hold_and_confirm(hold_time, restarts).await else {
                         return Ok(attempt);
                     };
                     attempt.close().await;
@@ -175,6 +229,8 @@ impl Target {
                     tables = Err(error);
                     attempt.close().await;
                 }
+                // A volume that hangs explains why the sessions have ended.
+                (Some((_, Err(error @ BackupError::Local(_)))), Err(_)) => tables = Err(error),
                 (Some(_), Err(_)) => {}
             }
         }
@@ -207,7 +263,7 @@ impl Target {
             })?;
             let name = part.recorded_name();
             let (table, returned) = self
-                .run(move |_, _| Ok((write_frames(&mut writer, frames, name)?, writer)))
+                .run_step(move |_, _| Ok((write_frames(&mut writer, frames, name)?, writer)))
                 .await?;
             writer = returned;
             (self.on_bytes)(chunk.len() as u64);
@@ -240,9 +296,8 @@ fn write_frames(
 }
 
 fn is_permanent(error: &Status) -> bool {
-    [RaftError::EACCES, RaftError::EPERM, RaftError::EINVAL, RaftError::ESTATEMACHINE]
-        .into_iter()
-        .any(|code| error.is(code))
+    use RaftError::{EACCES, EINVAL, ENOSPC, EPERM, ESTATEMACHINE};
+    [EACCES, EPERM, EINVAL, ENOSPC, ESTATEMACHINE].into_iter().any(|code| error.is(code))
 }
 
 /// One attempt at a backup, which has a session on the process of each leader.
@@ -250,17 +305,17 @@ struct Attempt {
     id: u64,
     env: Env,
     client: UserClient,
-    leaders: Leaders,
-    groups_by_process: BTreeMap<Endpoint, Vec<GroupId>>,
+    sources: Sources,
+    groups_by_process: BTreeMap<Endpoint, Vec<(GroupId, Replica)>>,
 }
 
 impl Attempt {
-    fn new(target: &Target, parts: &[Part], leaders: &Leaders) -> Result<Self, Status> {
+    fn new(target: &Target, parts: &[Part], sources: Sources) -> Result<Self, Status> {
         let mut groups_by_process = BTreeMap::<_, Vec<_>>::new();
         for Part { group, .. } in parts {
             let no_leader = || Status::new(RaftError::EAGAIN, format!("{group} has no leader"));
-            let leader = leaders.get(group).ok_or_else(no_leader)?;
-            groups_by_process.entry(leader.clone()).or_default().push(group.clone());
+            let (process, replica) = sources.get(group).ok_or_else(no_leader)?;
+            groups_by_process.entry(process.clone()).or_default().push((group.clone(), *replica));
         }
         let env = target.runtime.env();
         let purpose = format!(
@@ -270,13 +325,25 @@ impl Attempt {
         );
         let id = env.rng.stream(&purpose)();
         let client = target.runtime.user_client();
-        Ok(Self { id, env, client, leaders: leaders.clone(), groups_by_process })
+        Ok(Self { id, env, client, sources, groups_by_process })
     }
 
-    async fn hold_and_confirm(&self, time: Duration) -> Result<(), Status> {
+    /// Describes the capture, which has just succeeded.
+    fn describe(&self, parts: &[Part]) -> Description {
+        let mut description = Description::new(BackupKind::OneInstant, &self.env);
+        for part in parts {
+            if let (_, Replica::WithoutQuorum) = self.sources[&part.group] {
+                description.kind = BackupKind::WithoutQuorum;
+                description.without_quorum.push(part.label());
+            }
+        }
+        description
+    }
+
+    async fn hold_and_confirm(&self, time: Duration, restarts: u32) -> Result<(), Status> {
         let mut holds = Vec::new();
         for (process, groups) in &self.groups_by_process {
-            let step = BackupStep::Hold { groups: groups.clone(), time };
+            let step = BackupStep::Hold { groups: groups.clone(), time, restarts };
             holds.push(self.call(process, step, REQUEST_TIMEOUT));
         }
         try_join_all(holds).await?;
@@ -285,9 +352,9 @@ impl Attempt {
 
     async fn renew_forever(&self) -> ! {
         loop {
-            self.env.sleep(SESSION_TIMEOUT / 5).await;
+            self.env.sleep(RENEWAL_INTERVAL).await;
             // A session that has ended fails the next read.
-            drop(self.call_all(&BackupStep::Renew, SESSION_TIMEOUT / 5).await);
+            drop(self.call_all(&BackupStep::Renew, RENEWAL_INTERVAL).await);
         }
     }
 
@@ -301,16 +368,16 @@ impl Attempt {
     }
 
     async fn call_with_retries(&self, group: &GroupId, step: BackupStep) -> Result<Bytes, Status> {
-        let mut retries = 0;
+        let (process, _) = &self.sources[group];
+        let mut contact_at = self.env.clock.now();
         loop {
-            match self.call(&self.leaders[group], step.clone(), CHUNK_TIMEOUT).await {
+            match self.call(process, step.clone(), CHUNK_TIMEOUT).await {
                 // The leader has waited for its state machine, which is still capturing the state.
-                Err(error) if error.is(RaftError::EAGAIN) => {}
+                Err(error) if error.is(RaftError::EAGAIN) => contact_at = self.env.clock.now(),
                 Err(error) if error.is(RaftError::ENOENT) || is_permanent(&error) => {
                     return Err(error);
                 }
-                Err(_) if retries < MAX_CHUNK_RETRIES => {
-                    retries += 1;
+                Err(_) if self.env.clock.now().since(contact_at) < MAX_INTERRUPTION => {
                     self.env.sleep(CHUNK_RETRY_DELAY).await;
                 }
                 result => return result,

@@ -17,9 +17,11 @@
 //! ```
 //!
 //! The leader of an `App` or a `StoredApp` streams its state, and needs no disk space for a copy.
-//! That of a `StateMachine` first saves an ordinary snapshot. For a group without a running member,
-//! use `jraft-admin backup --from`.
+//! That of a `StateMachine` first saves an ordinary snapshot. A backup that would take the space
+//! which the group's clients need fails instead. For a group without a running member, use
+//! `jraft-admin backup --from`.
 
+mod description;
 pub(crate) mod download;
 pub(crate) mod stopped;
 pub(crate) mod target;
@@ -32,6 +34,7 @@ use jraft_spi::Status;
 use jraft_spi::snapshot::{FileChecksum, SnapshotFile, SnapshotTable};
 use jraft_spi::storage::StorageError;
 
+pub use self::description::{BackupKind, Description, describe};
 pub use self::target::Target;
 use crate::service::Runtime;
 use crate::service::backup_dir::{self, Disk, FileStream, with_path};
@@ -46,7 +49,8 @@ pub enum BackupError {
     /// A local file or directory cannot be used, or is corrupt.
     #[error(transparent)]
     Local(#[from] io::Error),
-    /// A group has no leader, has denied the request, or its transfer keeps failing.
+    /// A group has no leader, has denied the request, needs the disk space that the backup holds,
+    /// or its transfer keeps failing.
     #[error("{}", .0.message())]
     Remote(Status),
 }

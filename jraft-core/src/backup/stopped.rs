@@ -16,21 +16,17 @@ use jraft_spi::message::StartMethod;
 use jraft_spi::snapshot::{
     CHECKPOINT_FILE, OMITTED_FILE, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
-use jraft_spi::storage::{
-    LogEngine, LogReader, OpenedLog, RaftMeta, ReadLimit, Recovered, StorageError,
-};
-use jraft_spi::{ConfigurationEntry, EntryType, GroupId, HistoryId, LogEntry, LogId, LogIndex};
+use jraft_spi::storage::{LogEngine, LogReader, OpenedLog, RaftMeta, Recovered, StorageError};
+use jraft_spi::{ConfigurationEntry, GroupId, HistoryId, LogId};
 
 use super::target::Part;
-use super::{BackupError, Counted, OnBytes, Target};
+use super::{BackupError, BackupKind, Counted, Description, OnBytes, Target};
 use crate::app::{Store, last_entry_without_members, parse_header};
 use crate::command::initial_library_state;
 use crate::service::Location;
 use crate::service::backup_dir::{BackupWriter, DataDirEngine, DatabaseDir, real_disk};
-use crate::state_machine::log_file::{self, LOG_FILE};
+use crate::state_machine::log_file::{self, LOG_FILE, read_commands};
 use crate::state_machine::{DATABASE_FILE, LIBRARY_STATE_FILE, Position, SnapshotReader};
-
-const READ_LIMIT: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
 
 /// Opens the database of a `StoredApp`, such as `StoppedDatabase::open::<Sqlite>`.
 pub type OpenDatabase = fn(&Location) -> io::Result<StoppedDatabase>;
@@ -266,26 +262,6 @@ fn has_no_command_after(start: LogId, log: &Recovered, reader: &dyn LogReader) -
     log.first <= first && read_commands(reader, first, log.last).all(has_no_command)
 }
 
-/// Reads the log from `first` through `last` in batches, and yields the commands of each batch.
-/// The caller must stop at the first error.
-fn read_commands(
-    reader: &dyn LogReader,
-    first: LogIndex,
-    last: LogIndex,
-) -> impl Iterator<Item = io::Result<Vec<LogEntry>>> {
-    let mut next = first;
-    std::iter::from_fn(move || {
-        (next <= last).then(|| {
-            let mut entries = Vec::new();
-            reader.read(next, READ_LIMIT, &mut entries).map_err(io::Error::other)?;
-            let missing = || io::Error::other(format!("the log lacks entry {next}"));
-            next = entries.last().ok_or_else(missing)?.id.index.next();
-            entries.retain(|entry| entry.kind == EntryType::Data);
-            Ok(entries)
-        })
-    })
-}
-
 fn discarding_logger() -> slog::Logger {
     slog::Logger::root(slog::Discard, slog::o!())
 }
@@ -394,14 +370,25 @@ impl Target {
         let mut writer = self.writer(part);
         let name = part.recorded_name();
         let on_bytes = Arc::clone(&self.on_bytes);
-        self.run(move |_, _| {
+        let is_whole_backup = part.subdir.is_none();
+        let mut description = self.describe_stopped();
+        description.app_version = replica.database.as_ref().map(|database| database.app_version);
+        self.run(move |disk, dir| {
             replica.write_state(&mut writer, &on_bytes)?;
             if !replica.is_database_only {
                 replica.write_log(&mut writer, &on_bytes)?;
             }
+            if is_whole_backup {
+                description.store(disk, dir)?;
+            }
             writer.finish(replica.last, name)
         })
         .await
+    }
+
+    /// Describes a backup of stopped members that is taken now.
+    pub(crate) fn describe_stopped(&self) -> Description {
+        Description::new(BackupKind::Stopped, &self.runtime.env())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 use jraft_spi::GroupId;
@@ -13,6 +14,8 @@ use crate::service::backup_dir::{BackupWriter, Disk, DiskLock, with_path};
 /// The subdirectory that has all files until the backup is complete. Nothing else is ever deleted.
 const STAGING_DIR: &str = "BACKUP-INCOMPLETE";
 const LOCK_FILE: &str = "jraft.lock";
+/// How long one write or fsync may take. The leaders hold space for the backup meanwhile.
+const MAX_STEP_TIME: Duration = Duration::from_secs(60);
 
 /// The directory of a backup that is being taken. It counts as incomplete until
 /// [`complete`](Self::complete) is called.
@@ -20,6 +23,7 @@ pub struct Target {
     pub(super) runtime: Runtime,
     staging_dir: PathBuf,
     pub(super) on_bytes: OnBytes,
+    pub(super) needs_quorum: bool,
     _lock: Box<dyn DiskLock>,
 }
 
@@ -34,6 +38,11 @@ pub struct Part {
 }
 
 impl Part {
+    /// Returns how an operator finds this part: by its subdirectory, or else by its group.
+    pub(super) fn label(&self) -> String {
+        self.subdir.clone().unwrap_or_else(|| self.group.to_string())
+    }
+
     /// Returns the name that the table of this part records.
     pub(super) fn recorded_name(&self) -> Option<GroupId> {
         self.subdir.is_none().then(|| self.group.clone())
@@ -50,8 +59,13 @@ impl Target {
         let dir = dir.into();
         let staging_dir = dir.join(STAGING_DIR);
         let lock = runtime.with_disk(move |disk| lock(disk, &dir)).await??;
-        let target =
-            Self { runtime: runtime.clone(), staging_dir, on_bytes: Arc::new(|_| {}), _lock: lock };
+        let target = Self {
+            runtime: runtime.clone(),
+            staging_dir,
+            on_bytes: Arc::new(|_| {}),
+            needs_quorum: true,
+            _lock: lock,
+        };
         target.clear().await?;
         Ok(target)
     }
@@ -60,6 +74,15 @@ impl Target {
     #[must_use = "this returns the modified target"]
     pub fn on_bytes(self, on_bytes: OnBytes) -> Self {
         Self { on_bytes, ..self }
+    }
+
+    /// Lets a group without a quorum be downloaded from the running member with the newest log.
+    ///
+    /// Such a backup **may lack acknowledged writes**, and may have some that were never
+    /// acknowledged. Its [`Description`](super::Description) records that.
+    #[must_use = "this returns the modified target"]
+    pub fn allow_without_quorum(self) -> Self {
+        Self { needs_quorum: false, ..self }
     }
 
     /// Returns the subdirectory that has the files so far. Add any files of your own there.
@@ -72,7 +95,7 @@ impl Target {
     /// # Errors
     /// Fails on an I/O error, or if other files have appeared in the directory.
     pub async fn complete(self) -> Result<(), BackupError> {
-        self.run(|disk, staging_dir| {
+        self.run_step(|disk, staging_dir| {
             let dir = &staging_dir.with_file_name("");
             check_is_empty(disk, dir)?;
             for name in disk.list(staging_dir)?.iter().filter(|name| *name != LOCK_FILE) {
@@ -101,6 +124,22 @@ impl Target {
             .as_ref()
             .map_or_else(|| self.staging_dir.clone(), |name| self.staging_dir.join(name));
         BackupWriter::new(self.runtime.disk(), dir)
+    }
+
+    /// Like [`Self::run`], for work that takes moments. Fails with `TimedOut` if the volume hangs.
+    pub(super) async fn run_step<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Disk, &Path) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, BackupError> {
+        let env = self.runtime.env();
+        env.timeout(MAX_STEP_TIME, self.run(work)).await.unwrap_or_else(|| {
+            let message = format!(
+                "a write to {} has not returned for {} s: check that volume",
+                self.staging_dir.display(),
+                MAX_STEP_TIME.as_secs()
+            );
+            Err(io::Error::new(io::ErrorKind::TimedOut, message).into())
+        })
     }
 
     /// Runs `work` on a worker thread, and makes its error name the directory.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Buf;
 use jraft_consensus::Rejection;
-use jraft_spi::env::Env;
+use jraft_spi::env::{Env, MonoTime};
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::{Configuration, Endpoint, GroupId, ParseError, RaftError, Status};
 use serde::Serialize;
@@ -129,6 +129,7 @@ impl Client {
         let env = self.runtime.env();
         let (commands, command_receiver) = mpsc::channel(QUEUE_CAPACITY);
         let (queries, query_receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let (cutoffs, cutoff_receiver) = mpsc::channel(1);
         let transport = Arc::clone(&self.transport);
         let route = Route::new(self.seeds.clone(), self.has_discovery);
         let local = if self.calls_local_members {
@@ -138,12 +139,15 @@ impl Client {
         };
         let sender = Sender::new(env.clone(), transport, local, group.clone(), route, self.timeout);
         let command_count = Arc::clone(sender.command_count());
-        self.runtime.first_loop().spawn(sender.run([command_receiver, query_receiver]));
+        self.runtime
+            .first_loop()
+            .spawn(sender.run([command_receiver, query_receiver], cutoff_receiver));
 
         Arc::new(Shared {
             group,
             env,
             calls: [commands, queries],
+            cutoffs,
             command_count,
             timeout: self.timeout,
             max_call_bytes: self.runtime.options().frame_limit() / 2,
@@ -177,6 +181,7 @@ struct Shared {
     env: Env,
     /// Indexed by `Category`.
     calls: [mpsc::Sender<PendingCall>; 2],
+    cutoffs: mpsc::Sender<MonoTime>,
     command_count: Arc<CommandCount>,
     timeout: Duration,
     max_call_bytes: usize,
@@ -260,6 +265,14 @@ impl<P: Api> GroupClient<P> {
     pub async fn query(&self, query: P::Query) -> Result<P::Answer, Rejection> {
         let body = self.shared.encode(query)?;
         self.shared.call(Kind::Query, body).await.and_then(decode).map_err(to_rejection)
+    }
+}
+
+impl<P> GroupClient<P> {
+    /// Makes the calls that are pending now time out within `time`.
+    pub(crate) fn time_out_calls(&self, time: Duration) {
+        // If the channel is full, the calls already have an earlier deadline.
+        let _ = self.shared.cutoffs.try_send(self.shared.env.clock.now() + time);
     }
 }
 

@@ -54,6 +54,12 @@ pub(crate) fn app_version_of(snapshot: &SnapshotReader) -> Result<u32, ApplyErro
     Ok(load(snapshot, crate::state_machine::LIBRARY_STATE_FILE)?.versions.app_version)
 }
 
+/// Returns the application version in the contents of the file, unless they are corrupt.
+#[cfg(feature = "wal")]
+pub(crate) fn app_version_in(bytes: &[u8]) -> Option<u32> {
+    Some(decode(bytes)?.versions.app_version)
+}
+
 pub(super) fn load(snapshot: &SnapshotReader, file: &str) -> Result<Metadata, ApplyError> {
     // The file is missing from a backup of a group that was started with `start`.
     if !snapshot.names().any(|name| name == file) {

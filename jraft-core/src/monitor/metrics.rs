@@ -1,6 +1,11 @@
 //! The table of per-node metrics: name, help text, and how to read the value.
 
-use jraft_consensus::{NodeMetrics, NodeReport, NodeStatus, PeerReport, ReplicationState, Role};
+use std::ops::Add;
+
+use jraft_consensus::{
+    NodeMetrics, NodeReport, NodeStatus, PeerReport, ReplicationState, Role, TransferKind,
+    TransferReport,
+};
 use jraft_spi::metrics::HistogramSnapshot;
 
 /// The data from which the metrics of a node are read.
@@ -256,8 +261,14 @@ pub(super) const METRICS: &[Metric] = &[
     )
     .scope(Scope::Log),
     metric(
+        "database_reusable_bytes",
+        "The part of `database_bytes` that new data can reuse. It counts as free space too",
+        Gauge(|node| node.metrics.log.reusable_bytes as f64),
+    )
+    .scope(Scope::Log),
+    metric(
         "database_low_on_space",
-        "1 if that free space is less than `min_free_disk_bytes`",
+        "1 if the free space is less than `min_free_disk_bytes`, or the log is almost out of space",
         Gauge(|node| flag(node.metrics.log.is_low_on_space)),
     )
     .scope(Scope::Max),
@@ -341,6 +352,52 @@ pub(super) const METRICS: &[Metric] = &[
         }),
     ),
     metric(
+        "transfers",
+        "Number of snapshots that this node is sending, by `kind`: repair, move or backup",
+        Gauges("kind", |node| by_transfer_kind(node, |_| 1.0, f64::add)),
+    )
+    .scope(Scope::Sum),
+    metric(
+        "transfer_sent_bytes",
+        "Bytes that the receivers of those snapshots have read, by `kind`",
+        Gauges("kind", |node| {
+            by_transfer_kind(node, |transfer| transfer.sent_bytes as f64, f64::add)
+        }),
+    )
+    .scope(Scope::Sum),
+    metric(
+        "transfer_size_bytes",
+        "Estimated size of those snapshots, by `kind`",
+        Gauges("kind", |node| {
+            by_transfer_kind(node, |transfer| transfer.total_bytes as f64, f64::add)
+        }),
+    )
+    .scope(Scope::Sum),
+    metric(
+        "transfer_spilled_bytes",
+        "Disk space in which this node buffers those snapshots, by `kind`",
+        Gauges("kind", |node| {
+            by_transfer_kind(node, |transfer| transfer.spilled_bytes as f64, f64::add)
+        }),
+    )
+    .scope(Scope::Sum),
+    metric(
+        "transfer_age_seconds",
+        "Age of the oldest of those transfers, by `kind`",
+        Gauges("kind", |node| {
+            by_transfer_kind(node, |transfer| seconds(transfer.age_ms), f64::max)
+        }),
+    )
+    .scope(Scope::Max),
+    metric(
+        "transfer_restarts",
+        "Highest number of failed attempts before one of those transfers, by `kind`",
+        Gauges("kind", |node| {
+            by_transfer_kind(node, |transfer| transfer.restarts.into(), f64::max)
+        }),
+    )
+    .scope(Scope::Max),
+    metric(
         "peer_lag_entries",
         "Number of entries by which a peer lags the leader (absent if unknown)",
         Peers(|peer| peer.lag.map_or(f64::NAN, |lag| lag as f64)),
@@ -410,6 +467,20 @@ pub(super) const GROUP_STATES: [(&str, IsInState); 9] = [
 fn is_member(report: &NodeReport) -> bool {
     let NodeStatus { conf, id, .. } = &report.status;
     (conf.contains(id) || conf.is_learner(id)) && !report.removed
+}
+
+/// Combines a value of the node's transfers for each kind. A kind without any has no sample.
+fn by_transfer_kind(
+    node: &Source,
+    read: fn(&TransferReport) -> f64,
+    combine: fn(f64, f64) -> f64,
+) -> Vec<(&'static str, f64)> {
+    let of_kind = |kind: TransferKind| {
+        let transfers = node.report.transfers.iter().filter(|transfer| transfer.kind == kind);
+        Some((kind.name(), transfers.map(read).reduce(combine)?))
+    };
+    let kinds = [TransferKind::Repair, TransferKind::Move, TransferKind::Backup];
+    kinds.into_iter().filter_map(of_kind).collect()
 }
 
 fn labelled_counts(counts: &std::collections::BTreeMap<String, u64>) -> Vec<(&str, u64)> {

@@ -209,6 +209,7 @@ fn read_logs(nodes: &[Node]) -> Vec<Labelled> {
         sum.log.disk_stall_ms = sum.log.disk_stall_ms.max(log.log.disk_stall_ms);
         sum.log.database_bytes = sum.log.database_bytes.max(log.log.database_bytes);
         sum.log.disk_free_bytes = sum.log.disk_free_bytes.max(log.log.disk_free_bytes);
+        sum.log.reusable_bytes = sum.log.reusable_bytes.max(log.log.reusable_bytes);
     }
     sums.into_iter().map(|(labels, sum)| (labels, totals(sum))).collect()
 }

@@ -81,7 +81,7 @@ pub(crate) struct NodeParts {
 impl NodeImpl {
     /// Opens the storage and builds the node, without starting it.
     pub(crate) async fn open(parts: NodeParts) -> Result<Arc<Self>, StorageError> {
-        let NodeParts { id, options, initial_conf, env, event_loop, client, log, .. } = parts;
+        let NodeParts { id, options, initial_conf, mut env, event_loop, client, log, .. } = parts;
         let group = id.group.clone();
         let budget = LogBudget::new(&options);
         let opened = log.open(OpenGroup { group, sync: options.raft.sync, budget }).await?;
@@ -111,7 +111,6 @@ impl NodeImpl {
 
         let restore = restore_command(&snapshot, parts.restored_export);
         let options = Arc::new(options);
-        let mut env = env;
         env.log = env.log.new(slog::o!("node" => id.to_string()));
         // The slot identifies this group in commands to the log worker, which groups can share.
         let slot = opened.slot;
@@ -124,6 +123,7 @@ impl NodeImpl {
             file_read_thread: parts.file_reader,
             snapshots,
             file_service: parts.files,
+            transfers: Default::default(),
         };
         let state = RecoveredState { meta, recovered: opened.recovered, initial_conf, snapshot };
         let setup = Setup {

@@ -44,6 +44,7 @@ pub(crate) use self::limits::{Charge, LimitSettings, ProcessLimits};
 pub(crate) use self::node_impl::{ExtractCommand, NodeImpl};
 #[cfg(feature = "sim")]
 pub use self::snapshot::export::copy_state;
+pub(crate) use self::snapshot::{export::Spills, progress::ListedTransfer};
 pub use self::view::StatusWatch;
 pub(crate) use driver::CAUSED_BY_PEER;
 #[cfg(feature = "sim")]

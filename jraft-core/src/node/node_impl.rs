@@ -47,6 +47,7 @@ use super::metrics::node_metrics::{FsmCall, NodeCounters};
 use super::metrics::recorder::Recorder;
 use super::proposal_queue::{ProposalQueue, WhenFull};
 use super::snapshot::file_service::FileService;
+use super::snapshot::progress::Transfers;
 use super::timers::NodeTimers;
 use super::view::ViewCell;
 use crate::rejection;
@@ -82,6 +83,7 @@ pub(crate) struct NodeStorage {
     pub(crate) snapshots: Option<Arc<SnapshotThread>>,
     /// Serves snapshots to peers.
     pub(crate) file_service: Arc<FileService>,
+    pub(crate) transfers: Transfers,
 }
 
 /// The shared part of a node.

@@ -9,7 +9,9 @@ use jraft_spi::snapshot::{
     FileChecksum, MAX_FILES, SnapshotFile, SnapshotFiles, SnapshotTable, TABLE_NAME, check_names,
 };
 use jraft_spi::{ConfigurationEntry, GroupId};
-pub(crate) use jraft_storage::{DataDirEngine, DatabaseDir, Disk, DiskLock, FileStream};
+pub(crate) use jraft_storage::{
+    DataDirEngine, DatabaseDir, Disk, DiskLock, FileStream, private_dir,
+};
 use jraft_storage::{DiskFile, FileSnapshotStorage, RealDisk, encode_table};
 
 use crate::state_machine::{DATABASE_FILE, OpenExport};

@@ -18,7 +18,11 @@ pub(crate) mod seeds;
 mod storages;
 
 #[cfg(feature = "wal")]
-pub use self::runtime::databases::{DiskSpace, Location, is_transient_error};
+pub use self::runtime::database_disk::DiskSpace;
+#[cfg(feature = "wal")]
+pub(crate) use self::runtime::database_disk::MonitoredStore;
+#[cfg(feature = "wal")]
+pub use self::runtime::databases::{Location, is_transient_error};
 pub use block_on::block_on;
 pub use builder::RaftGroupBuilder;
 pub(crate) use builder::VersionLimit;

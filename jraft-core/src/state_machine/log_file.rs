@@ -1,7 +1,7 @@
 //! The snapshot file with the entries that the other files do not include yet.
 //!
-//! Only the backup of a stopped member has it. The tool that takes such a backup cannot run the
-//! application, so the node that loads the snapshot applies the entries.
+//! Only the backup of a stopped member, or of one without a quorum, has it. Neither can apply these
+//! entries, so the node that loads the snapshot does.
 //!
 //! ```text
 //! file:  state index u64, entry...
@@ -13,13 +13,15 @@
 
 use std::io::{self, BufRead, Read};
 
-use jraft_spi::{LogEntry, LogId, LogIndex, Term};
+use jraft_spi::storage::{LogReader, ReadLimit};
+use jraft_spi::{EntryType, LogEntry, LogId, LogIndex, Term};
 
 use super::entries::{Entries, Slot};
 use super::error::ApplyError;
 use super::snapshot::{FileReader, SnapshotReader};
 
 pub(crate) const LOG_FILE: &str = "jraft.log";
+const READ_LIMIT: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
 
 /// The open log file of a snapshot, before its first entry.
 pub(crate) struct LogFile {
@@ -55,12 +57,30 @@ impl LogFile {
     }
 }
 
-#[cfg(feature = "wal")]
+/// Reads the log from `first` through `last` in batches, and yields the commands of each batch.
+/// The caller must stop at the first error.
+pub(crate) fn read_commands(
+    reader: &dyn LogReader,
+    first: LogIndex,
+    last: LogIndex,
+) -> impl Iterator<Item = io::Result<Vec<LogEntry>>> {
+    let mut next = first;
+    std::iter::from_fn(move || {
+        (next <= last).then(|| {
+            let mut entries = Vec::new();
+            reader.read(next, READ_LIMIT, &mut entries).map_err(io::Error::other)?;
+            let missing = || io::Error::other(format!("the log lacks entry {next}"));
+            next = entries.last().ok_or_else(missing)?.id.index.next();
+            entries.retain(|entry| entry.kind == EntryType::Data && entry.id.index <= last);
+            Ok(entries)
+        })
+    })
+}
+
 pub(crate) fn write_state_index(output: &mut impl io::Write, index: LogIndex) -> io::Result<()> {
     output.write_all(&index.0.to_be_bytes())
 }
 
-#[cfg(feature = "wal")]
 pub(crate) fn write_entry(output: &mut impl io::Write, entry: &LogEntry) -> io::Result<()> {
     output.write_all(&entry.id.index.0.to_be_bytes())?;
     output.write_all(&entry.id.term.0.to_be_bytes())?;

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
 use jraft_core::RaftGroupService;
+use jraft_core::client::GroupClient;
 use jraft_core::env::{BoxFuture, Clock, MonoTime};
 use jraft_spi::rpc::{RaftClientService, UserMessage};
 use jraft_storage::sim_disk::SimDisk;
@@ -128,21 +129,57 @@ fn flood_of_request_ids_does_not_evict_session() {
     });
 }
 
+const ADDRESSES: [&str; 3] = ["a:1", "b:1", "c:1"];
+
+async fn start_on_disk(group: &mut Group, address: &str, disk: &SimDisk) {
+    let host = group.runtime_builder().disk(Arc::new(disk.clone()));
+    let builder = group.builder_with_conf(address, "a:1,b:1,c:1").runtime(&host.build().unwrap());
+    group.try_start(address, builder.data_dir("/data")).await.unwrap();
+}
+
+/// Returns a group with the total 1, whose disks have no room for another log segment.
+async fn start_and_fill_disks() -> (Group, [SimDisk; 3], GroupClient<Counter>) {
+    let (mut group, disks) = (Group::with_members("").await, [1, 2, 3].map(SimDisk::new));
+    for (address, disk) in ADDRESSES.into_iter().zip(&disks) {
+        start_on_disk(&mut group, address, disk).await;
+    }
+    let client = group.client("a:1,b:1,c:1");
+    add(&client, 1).await.unwrap();
+    for disk in &disks {
+        disk.set_capacity(Some(disk.files().iter().map(|(_, len)| len).sum()));
+    }
+    (group, disks, client)
+}
+
+#[test]
+fn full_disks_leave_room_to_elect_a_leader() {
+    in_virtual_time(async {
+        let (mut group, disks, client) = start_and_fill_disks().await;
+        let error = loop {
+            sleep_ms(50).await;
+            if let Err(error) = client.propose(Command::Ignore("x".repeat(200))).await {
+                break error;
+            }
+        };
+        assert!(error.is_rejected() && error.to_string().contains("space"), "{error}");
+
+        for _ in 0..3 {
+            let leader = group.leader_address();
+            let position = ADDRESSES.iter().position(|address| *address == leader).unwrap();
+            group.stop(leader.as_str()).await;
+            start_on_disk(&mut group, &leader, &disks[position]).await;
+            assert_eq!(total(&client).await, 1);
+        }
+        disks.iter().for_each(|disk| disk.set_capacity(None));
+        sleep_ms(2000).await;
+        assert_eq!(add(&client, 1).await.unwrap(), 2);
+    });
+}
+
 #[test]
 fn full_disks_reject_commands_promptly_while_queries_continue() {
     in_virtual_time(async {
-        let (mut group, disks) = (Group::with_members("").await, [1, 2, 3].map(SimDisk::new));
-        for (address, disk) in ["a:1", "b:1", "c:1"].into_iter().zip(&disks) {
-            let host = group.runtime_builder().disk(Arc::new(disk.clone()));
-            let builder =
-                group.builder_with_conf(address, "a:1,b:1,c:1").runtime(&host.build().unwrap());
-            group.try_start(address, builder.data_dir("/data")).await.unwrap();
-        }
-        let client = group.client("a:1,b:1,c:1");
-        add(&client, 1).await.unwrap();
-        for disk in &disks {
-            disk.set_capacity(Some(disk.files().iter().map(|(_, len)| len).sum()));
-        }
+        let (group, disks, client) = start_and_fill_disks().await;
         // This command needs a new segment file.
         let leader = group.handle(&group.leader_address());
         drop(leader.propose(Command::Ignore("x".repeat(200_000))));

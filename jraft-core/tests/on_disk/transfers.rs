@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use jraft_core::members::ConfigurationChange;
+use jraft_core::status::TransferKind;
 use jraft_core::storage::LogEntry;
 use jraft_core::{Node, Runtime};
 
 use super::*;
+use crate::support::transport::Link;
 use crate::support::{in_virtual_time, runtime, runtime_builder};
 
 const GROUPS: usize = 12;
@@ -134,4 +136,55 @@ fn waiting_for_slot_costs_no_second_transfer_of_state_in_memory() {
 #[ignore = "takes several seconds"]
 fn entries_before_start_of_transfer_do_not_count_against_retention() {
     in_virtual_time(assert_one_transfer_per_group(State::InMemory, 1, 8));
+}
+
+/// Repairs C under load, and cuts it off for 6 s in every 30. `slow_down` makes that take a minute.
+async fn assert_repair_survives_cuts(slow_down: fn(&mut Cluster)) {
+    let cluster = Cluster::new();
+    let bolt = cluster.bolt();
+    let mut cluster = cluster.with_faults(bolt);
+    cluster.options.snapshot_interval_secs = 1;
+    cluster.options.raft.log_retention_bytes = 0;
+    cluster.start(&ALL).await;
+    cluster.make_leader(A).await;
+    cluster.stop(C).await;
+    cluster.add(A, 5).await;
+    sleep_ms(5000).await;
+    slow_down(&mut cluster);
+    cluster.start(C).await;
+
+    let started = tokio::time::Instant::now();
+    let (mut sum, mut sent_bytes) = (5, 0);
+    while cluster.machine(C).rows().sum < sum {
+        let seconds = started.elapsed().as_secs();
+        assert!(seconds < 300, "the repair must complete");
+        let link = if (10..16).contains(&(seconds % 30)) { Link::Isolated } else { Link::Up };
+        cluster.transport.set_link(PEERS[C], link);
+        cluster.add(A, 1).await;
+        sum += 1;
+        sleep_ms(500).await;
+        for transfer in cluster.node(A).report().transfers {
+            assert_eq!((transfer.kind, transfer.restarts), (TransferKind::Repair, 0));
+            assert!(transfer.sent_bytes >= sent_bytes, "{transfer:?}");
+            sent_bytes = transfer.sent_bytes;
+        }
+    }
+    assert!(started.elapsed().as_secs() >= 46, "the repair must last for two cuts");
+    assert!(sent_bytes > 100);
+    assert_eq!((cluster.machine(A).lock().saves, cluster.machine(C).lock().loads), (1, 1));
+}
+
+#[test]
+fn repair_continues_after_cuts_during_its_download() {
+    in_virtual_time(assert_repair_survives_cuts(|cluster| {
+        cluster.options.raft.max_byte_count_per_rpc = 1;
+        cluster.options.raft.snapshot_bytes_per_sec = 4;
+    }));
+}
+
+#[test]
+fn repair_continues_after_cuts_while_receiver_processes_what_it_has_read() {
+    in_virtual_time(assert_repair_survives_cuts(|cluster| {
+        cluster.options.raft.snapshot_bytes_per_sec = 4;
+    }));
 }

@@ -13,7 +13,10 @@ use jraft_spi::storage::StorageError;
 
 use super::faults::{HookAction, injected_error};
 use super::{Op, SimDisk};
-use crate::disk::{Disk, DiskFile, DiskLock, parent_dir};
+use crate::disk::{Disk, DiskFile, DiskLock, FileSystemSpace, parent_dir};
+
+/// The size that a disk without a capacity reports.
+const UNLIMITED_BYTES: u64 = 1 << 40;
 
 struct SimFile {
     disk: SimDisk,
@@ -100,6 +103,20 @@ impl Disk for SimDisk {
         }
         state.locks.insert(file.to_path_buf(), self.epoch);
         Ok(Box::new(SimLock { disk: self.clone(), path: file.to_path_buf() }))
+    }
+
+    /// Works after a crash too, because a real database still calls it while it closes.
+    fn space(&self, _dir: &Path) -> io::Result<FileSystemSpace> {
+        let image = &self.state.lock().image;
+        let total_bytes = image.capacity.unwrap_or(UNLIMITED_BYTES);
+        Ok(FileSystemSpace {
+            free_bytes: total_bytes.saturating_sub(image.used_bytes()),
+            total_bytes,
+        })
+    }
+
+    fn used_bytes(&self, path: &Path) -> u64 {
+        self.state.lock().image.used_bytes_under(path)
     }
 
     fn is_real(&self) -> bool {

@@ -33,6 +33,8 @@ pub(super) struct Image {
     pub(super) last_op_number: u64,
     /// Maximum total size of all files in bytes.
     pub(super) capacity: Option<u64>,
+    /// The sizes of the files that are not simulated, but count against `capacity`.
+    pub(super) external_files: BTreeMap<PathBuf, u64>,
 }
 
 impl Image {
@@ -146,8 +148,20 @@ impl Image {
     /// Returns the maximum length to which a file can grow.
     fn max_len(&self, id: u64) -> u64 {
         let Some(capacity) = self.capacity else { return u64::MAX };
-        let used_bytes: u64 = self.files.values().map(|file| file.written.len()).sum();
-        self.file(id).written.len() + capacity.saturating_sub(used_bytes)
+        self.file(id).written.len() + capacity.saturating_sub(self.used_bytes())
+    }
+
+    /// Returns the size of all files, including those that are removed but not freed yet.
+    pub(super) fn used_bytes(&self) -> u64 {
+        let simulated = self.files.values().map(|file| file.written.len());
+        simulated.chain(self.external_files.values().copied()).sum()
+    }
+
+    /// Returns the size of the files at or below `root`.
+    pub(super) fn used_bytes_under(&self, root: &Path) -> u64 {
+        let simulated = self.file_ids.iter().map(|(path, id)| (path, self.file(*id).written.len()));
+        let files = simulated.chain(self.external_files.iter().map(|(path, len)| (path, *len)));
+        files.filter(|(path, _)| path.starts_with(root)).map(|(_, len)| len).sum()
     }
 
     /// Lists the files and subdirectories in `dir`.

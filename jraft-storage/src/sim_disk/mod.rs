@@ -194,6 +194,12 @@ impl SimDisk {
         self.state.lock().image.capacity = bytes;
     }
 
+    /// Sets the sizes of the files that do not use this disk's API, such as those of a database.
+    /// They have no content, and only count as used space.
+    pub fn set_external_files(&self, sizes: BTreeMap<PathBuf, u64>) {
+        self.state.lock().image.external_files = sizes;
+    }
+
     /// Lets `count` more operations that match `filter` succeed. Then fails the next matching
     /// operation, and every operation after it.
     pub fn fail_after(&self, count: usize, filter: fn(&Op) -> bool) {

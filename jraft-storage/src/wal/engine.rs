@@ -337,6 +337,7 @@ impl Wal {
         if has_records {
             ignore_full(writer.sync_with_changed_groups())?;
         }
+        writer.check_space(/* retry */ true)?;
         drop(writer);
         self.run_after_write();
         Ok(self.shared.lock().groups.take_corrupt_entries())
@@ -345,6 +346,7 @@ impl Wal {
     pub(crate) fn usage(&self) -> LogUsage {
         let mut usage = LogUsage::default();
         usage.disk_bytes = self.pool.disk_bytes();
+        usage.is_low_on_space = self.writer.lock().is_low_on_space();
         let groups = &self.shared.lock().groups;
         usage.groups = groups.by_number.len();
         usage.live_bytes = groups.live.total;

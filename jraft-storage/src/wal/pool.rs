@@ -165,18 +165,26 @@ impl Pool {
         Ok(self.take_prepared(min_bytes).expect("next segment was just prepared"))
     }
 
-    /// Returns whether a file for the next segment exists.
-    pub(super) fn has_unused_file(&self) -> bool {
+    /// Returns whether files for the next `count` segments exist.
+    pub(super) fn has_unused_files(&self, count: usize) -> bool {
         let ready = self.ready.lock();
-        ready.next.is_some() || ready.spare_bytes >= self.options.segment_bytes
+        let spares = ready.spare_bytes / self.options.segment_bytes;
+        u64::from(ready.next.is_some()) + spares >= count as u64
     }
 
-    /// Recycles or creates a file for the next segment, unless one exists.
-    pub(super) fn ensure_unused_file(&self) -> Result<(), StorageError> {
+    /// Returns whether the background work has failed since the active segment was started.
+    pub(super) fn has_failed(&self) -> bool {
+        self.ready.lock().has_failed
+    }
+
+    /// Recycles or creates files until there are enough for the next `count` segments.
+    pub(super) fn ensure_unused_files(&self, count: usize) -> Result<(), StorageError> {
         self.change_files(&mut self.spare_files.lock(), |spare_files| {
             self.recycle_if_no_spare(spare_files)?;
-            if self.available_files(spare_files) == 0 {
-                self.fill_spare(spare_files, self.options.segment_bytes)?;
+            while self.available_files(spare_files) < count {
+                if !self.retire_oldest_released(spare_files)? {
+                    self.fill_spare(spare_files, self.options.segment_bytes)?;
+                }
             }
             Ok(())
         })

@@ -45,6 +45,8 @@ pub(super) struct Writer {
     has_names_file_failed: bool,
     /// Set while new entries are rejected for lack of a file.
     is_short_of_space: bool,
+    /// See [`Self::check_space`].
+    is_low_on_space: bool,
     /// The newest segment to which a group has written. Later segments hold only copies.
     last_modified_segment: u64,
     /// Bytes written since `run_maintenance` last reported progress to the pool.
@@ -83,6 +85,7 @@ impl Writer {
             names_file,
             has_names_file_failed: false,
             is_short_of_space: false,
+            is_low_on_space: false,
             last_modified_segment: end.segment,
             unreported_bytes: 0,
             sync_count: 0,
@@ -289,6 +292,7 @@ impl Writer {
         }
         let new_bytes = std::mem::take(&mut self.unreported_bytes);
         self.pool.record_write_progress(self.written.offset, new_bytes, &self.shared.lock().groups);
+        self.check_space(/* retry */ false)?;
         Ok(new_bytes)
     }
 
@@ -458,20 +462,49 @@ impl Writer {
     /// Admits new entries to the active segment. Fails if it is the last file that entries can be
     /// copied to: without such a file, a few live entries in each segment would keep the disk full.
     fn end_reservation(&mut self) -> Result<(), StorageError> {
-        let (segments, groups) = {
-            let state = self.shared.lock();
-            (state.segments.len(), state.groups.by_number.len())
-        };
-        // Copying cannot reduce two segments to fewer. The entries of one group are contiguous,
-        // unless it has shared the log before.
-        let may_need_copying = segments > 2 && (groups > 1 || self.is_fragmented());
-        if may_need_copying && !self.pool.has_unused_file() {
+        if self.may_need_copying(/* added_segments */ 0) && !self.pool.has_unused_files(1) {
             self.write_and_sync()?;
             self.release_segments_before(self.written.segment - 1)?;
-            self.request_file(Pool::ensure_unused_file)?;
+            self.request_file(|pool| pool.ensure_unused_files(1))?;
         }
         self.is_short_of_space = false;
         self.shared.lock().tail.end_reservation();
+        Ok(())
+    }
+
+    /// Returns whether only copying could free a file, once the log has `added_segments` more.
+    fn may_need_copying(&self, added_segments: usize) -> bool {
+        let (segments, groups) = {
+            let state = self.shared.lock();
+            (state.segments.len() + added_segments, state.groups.by_number.len())
+        };
+        // Copying cannot reduce two segments to fewer. The entries of one group are contiguous,
+        // unless it has shared the log before.
+        segments > 2 && (groups > 1 || self.is_fragmented())
+    }
+
+    pub(super) const fn is_low_on_space(&self) -> bool {
+        self.is_low_on_space
+    }
+
+    /// Finds out whether the log is *low on space*: it is in the last quarter of its segment, and
+    /// cannot get the files to continue after that. The nodes then stop accepting commands, and can
+    /// still persist votes. While it is low, only a call with `retry` tries to get a file again.
+    pub(super) fn check_space(&mut self, retry: bool) -> Result<(), StorageError> {
+        let size = self.active.header.file_size;
+        if self.written.offset <= size - size / 4 || !self.pool.has_failed() {
+            self.is_low_on_space = false;
+            return Ok(());
+        }
+        let count = 1 + usize::from(self.may_need_copying(/* added_segments */ 1));
+        if self.pool.has_unused_files(count) {
+            self.is_low_on_space = false;
+        } else if retry || !self.is_low_on_space {
+            let request = |pool: &Pool| pool.ensure_unused_files(count);
+            let result = self.run_unless_failed(|writer| writer.request_file(request));
+            self.is_low_on_space = result.is_err();
+            ignore_full(result)?;
+        }
         Ok(())
     }
 

@@ -7,14 +7,18 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use jraft_core::backup::{self, Target};
+use jraft_core::backup::{self, Description, Target};
 use jraft_core::env::BoxFuture;
-use jraft_core::internal::{Leaders, OpenDatabase, Part, RuntimeExt, StoppedDirectory, TargetExt};
+use jraft_core::internal::{
+    Downloaded, OpenDatabase, Part, Replica, RuntimeExt, Sources, StoppedDirectory, TargetExt,
+    newest_copy,
+};
 use jraft_core::snapshot::{SnapshotTable, TABLE_NAME, encode_table};
 use jraft_core::storage::Disk;
 use serde::{Deserialize, Serialize};
 
 use super::service::Admin;
+use super::survey::Survey;
 use crate::error::{Error, Result, ensure};
 use crate::files::DiskPath;
 use crate::machine::open_stopped;
@@ -37,26 +41,36 @@ pub(super) struct Manifest {
     pub(super) id: u64,
     pub(super) name: String,
     pub(super) first_cluster_id: u32,
-    /// The cluster's active application version at the end of the backup.
-    pub(super) app_version: u32,
+    /// Has the cluster's active application version at the end of the backup.
+    #[serde(flatten)]
+    pub(super) description: Description,
     pub(super) settings: Settings,
     pub(super) shard_count: usize,
     pub(super) shards: Vec<Vec<FileInfo>>,
 }
 
 /// What a backup has saved, or a restore has loaded.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct BackupInfo {
     /// The number of shards.
     pub shards: usize,
     /// The size of their files.
     pub bytes: u64,
+    /// When and how the backup was taken.
+    #[serde(flatten)]
+    pub description: Description,
 }
 
-impl BackupInfo {
-    pub(super) fn new(shards: &[Vec<FileInfo>]) -> Self {
-        Self { shards: shards.len(), bytes: shards.iter().flatten().map(|file| file.bytes).sum() }
+impl Manifest {
+    /// Describes the part of the backup that consists of `shards`.
+    pub(super) fn info(&self, shards: &[Vec<FileInfo>]) -> BackupInfo {
+        let bytes = shards.iter().flatten().map(|file| file.bytes).sum();
+        BackupInfo { shards: shards.len(), bytes, description: self.description.clone() }
+    }
+
+    pub(super) fn app_version(&self) -> u32 {
+        self.description.app_version.unwrap_or_default()
     }
 }
 
@@ -69,27 +83,43 @@ impl Admin {
     ///
     /// The backup has every write that was acknowledged before the call. Commands wait while the
     /// leaders capture their shards, normally for milliseconds. The machines need no room for a
-    /// copy, but reuse no space of changed rows until the download has finished.
+    /// copy, but they use it if they have it, so that a slow download holds no further space.
     ///
     /// # Errors
-    /// Fails if `dir` is not writable, if it holds anything but an interrupted backup, or if a
-    /// shard has no quorum for 20 s. The directory then cannot be restored, and the call can be
-    /// repeated.
+    /// Fails if `dir` is not writable or hangs for a minute, if it holds anything but an
+    /// interrupted backup, if a shard has no quorum for 20 s, or if the clients need the disk space
+    /// that the backup holds. The directory then cannot be restored, and the call can be repeated.
     pub async fn backup(&self, dir: impl Into<PathBuf>) -> Result<BackupInfo> {
-        self.backup_boxed(dir.into()).await
+        self.backup_boxed(dir.into(), /* needs_quorum */ true).await
+    }
+
+    /// Like [`backup`](Self::backup), but takes each shard that has no quorum from the running
+    /// replica with the newest log.
+    ///
+    /// **Those shards may lack acknowledged writes,** and may contradict the others. The result
+    /// names them.
+    ///
+    /// # Errors
+    /// Fails like `backup`, and if no replica of some shard is running with its data.
+    pub async fn backup_without_quorum(&self, dir: impl Into<PathBuf>) -> Result<BackupInfo> {
+        self.backup_boxed(dir.into(), /* needs_quorum */ false).await
     }
 
     #[inline(never)]
-    fn backup_boxed(&self, path: PathBuf) -> BoxFuture<'_, Result<BackupInfo>> {
+    fn backup_boxed(&self, path: PathBuf, needs_quorum: bool) -> BoxFuture<'_, Result<BackupInfo>> {
         Box::pin(async move {
             let parts = parts_of(&*self.directory.fetch().await?)?;
             let dir = self.local(path);
             let target = self.create_target(&dir).await?;
-            let find_leaders = || async { self.leaders().await.map_err(|error| error.to_status()) };
-            let tables = target.download(&parts, find_leaders).await?;
+            let find_sources = || async {
+                let sources =
+                    if needs_quorum { self.leaders().await } else { self.newest_copies().await };
+                sources.map_err(|error| error.to_status())
+            };
+            let Downloaded { tables, description } = target.download(&parts, find_sources).await?;
             // A migration may have been captured that the earlier placement did not record.
             self.directory.refresh().await;
-            self.complete(target, &*self.directory.current()?, &tables).await
+            self.complete(target, &*self.directory.current()?, &tables, description).await
         })
     }
 
@@ -126,6 +156,7 @@ impl Admin {
 
         let dir = self.local(dir.into());
         let target = self.create_target(&dir).await?;
+        let description = target.describe_stopped();
         let mut tables = Vec::new();
         for part in &parts {
             let group = part.group.clone();
@@ -136,7 +167,7 @@ impl Admin {
             directories = returned;
             tables.push(target.copy(replica?, part).await?);
         }
-        self.complete(target, &placement, &tables).await
+        self.complete(target, &placement, &tables, description).await
     }
 
     /// Reads the whole backup in `dir`, and checks that it is complete and intact. This contacts no
@@ -145,7 +176,8 @@ impl Admin {
     /// # Errors
     /// Returns [`Error::Storage`], which names the first file that is missing or corrupt.
     pub async fn verify_backup(&self, dir: impl Into<PathBuf>) -> Result<BackupInfo> {
-        Ok(BackupInfo::new(&self.verify(&self.local(dir.into())).await?.shards))
+        let manifest = self.verify(&self.local(dir.into())).await?;
+        Ok(manifest.info(&manifest.shards))
     }
 
     /// Returns the manifest of a backup, after checking the size and the checksum of each file.
@@ -172,7 +204,7 @@ impl Admin {
             "the manifest of {path} lacks shards"
         );
 
-        let on_bytes = self.byte_counter("verified", BackupInfo::new(&manifest.shards).bytes);
+        let on_bytes = self.byte_counter("verified", manifest.info(&manifest.shards).bytes);
         for (shard, files) in manifest.shards.iter().enumerate() {
             let path = dir.path.join(shard_dir(shard));
             let table = backup::verify(&dir.runtime, &path, Arc::clone(&on_bytes)).await?;
@@ -196,7 +228,7 @@ impl Admin {
     }
 
     /// Returns the leader of each shard. Fails if one has none, so that no other is held in vain.
-    async fn leaders(&self) -> Result<Leaders> {
+    async fn leaders(&self) -> Result<Sources> {
         let placement = self.directory.fetch().await?;
         let leaders = self.directory.leaders();
         let shards = (0..placement.shards.len()).map(Group::Shard);
@@ -204,13 +236,37 @@ impl Admin {
         ensure!(
             leaderless.is_empty(),
             Unavailable,
-            "cannot back up {}: no quorum",
+            "cannot back up {}: no quorum. `--without-quorum` takes the newest running copies instead",
             Group::describe(&leaderless)
         );
         Ok(leaders
             .into_iter()
-            .map(|(group, leader)| (placement.group_name(group), leader))
+            .map(|(group, leader)| (placement.group_name(group), (leader, Replica::Leader)))
             .collect())
+    }
+
+    /// Returns the leader of each shard that can commit, and the newest replica of each other one.
+    async fn newest_copies(&self) -> Result<Sources> {
+        let survey = Survey::take(&self.directory).await?;
+        let leaders = self.directory.committing_leaders();
+        let mut sources = Sources::new();
+        let mut absent = Vec::new();
+        for group in (0..survey.placement.shards.len()).map(Group::Shard) {
+            let leader = leaders.get(&group).map(|leader| (leader.clone(), Replica::Leader));
+            let copy =
+                || Some((newest_copy(survey.replicas(group))?.clone(), Replica::WithoutQuorum));
+            match leader.or_else(copy) {
+                Some(source) => drop(sources.insert(survey.placement.group_name(group), source)),
+                None => absent.push(group),
+            }
+        }
+        ensure!(
+            absent.is_empty(),
+            Unavailable,
+            "cannot back up {}: no replica is running with its data",
+            Group::describe(&absent)
+        );
+        Ok(sources)
     }
 
     /// Opens the directories of stopped machines, and returns their newest placement.
@@ -248,20 +304,22 @@ impl Admin {
         target: Target,
         placement: &Placement,
         tables: &[SnapshotTable],
+        mut description: Description,
     ) -> Result<BackupInfo> {
         assert_eq!(tables.len(), placement.shards.len(), "a backup must have all shards");
         let shards: Vec<_> = tables.iter().map(list_files).collect::<Result<_>>()?;
-        let info = BackupInfo::new(&shards);
+        description.app_version = Some(placement.app_versions.active);
         let manifest = Manifest {
             format: FORMAT,
             id: random_id(&self.directory.env, "backup"),
             name: placement.name.clone(),
             first_cluster_id: placement.first_cluster_id,
-            app_version: placement.app_versions.active,
+            description,
             settings: placement.settings,
             shard_count: shards.len(),
             shards,
         };
+        let info = manifest.info(&manifest.shards);
         self.local(target.staging_dir().join(MANIFEST)).write_json(manifest).await?;
         target.complete().await?;
         Ok(info)

@@ -17,7 +17,5 @@ pub use self::recover::{ForcedShard, Recovery};
 pub use self::restore::RestoreOptions;
 pub use self::service::{Admin, Progress};
 pub use self::status::{ClusterStatus, GroupStatus, MachineStatus, Problem};
-#[doc(hidden)]
-pub use self::status::{format_bytes, format_uptime};
 pub use crate::protocol::{DiskUsage, Event};
 pub use jraft_core::status::{ProblemKind, Verdict};

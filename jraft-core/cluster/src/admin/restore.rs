@@ -91,7 +91,7 @@ impl Admin {
                 files.extend(loaded.map_err(incomplete)?);
                 placement = self.directory.current()?;
                 if placement.are_all_shards_created() {
-                    return Ok(BackupInfo::new(&files));
+                    return Ok(manifest.info(&files));
                 }
             }
         })
@@ -127,7 +127,7 @@ impl Admin {
             uploads.push(ShardUpload { admin: self, new, shard, backup_id: backup.id, dir, files });
         }
         let files: Vec<_> = uploads.iter().map(|upload| upload.files.to_vec()).collect();
-        let on_bytes = self.byte_counter(unit, BackupInfo::new(&files).bytes);
+        let on_bytes = self.byte_counter(unit, backup.info(&files).bytes);
         let loads =
             uploads.iter().map(|upload| self.load(upload, placement, needs_pruning, &on_bytes));
         let running = stream::iter(loads.collect::<Vec<_>>()).buffer_unordered(CONCURRENT_SHARDS);
@@ -249,7 +249,7 @@ impl Admin {
                 placement.first_cluster_id = backup.first_cluster_id;
                 check_target(&placement, backup)?;
                 self.check_can_prune(&placement, backup)?;
-                placement.app_versions.active = backup.app_version;
+                placement.app_versions.active = backup.app_version();
                 self.place(&mut placement, &[Group::Placement], Source::Empty)?;
                 let version = placement.version;
                 self.install(placement).await?;
@@ -355,11 +355,11 @@ fn check_target(cluster: &Placement, backup: &Manifest) -> Result<()> {
     );
     check_shard_count(cluster.shards.len(), backup)?;
     ensure!(
-        backup.app_version <= cluster.app_versions.allowed,
+        backup.app_version() <= cluster.app_versions.allowed,
         InvalidInput,
         "the backup has version {} of the application, but a machine runs version {}: upgrade all \
          machines first",
-        backup.app_version,
+        backup.app_version(),
         cluster.app_versions.allowed
     );
     Ok(())

@@ -16,7 +16,7 @@ use super::status::{self, ClusterStatus, Monitor};
 use super::survey::Survey;
 use crate::client::{DEFAULT_TIMEOUT, Router};
 use crate::directory::{Directory, parse_addresses};
-use crate::error::{Error, Result, ensure};
+use crate::error::{Error, Result, ensure, list};
 use crate::placement::{Change, Group, Placement, PlacementApp, Version};
 use crate::protocol::{Install, Report, call};
 use crate::sync::timeout;
@@ -109,13 +109,13 @@ impl Admin {
 
     /// Moves all replicas off `machines`, and removes them from the cluster.
     ///
-    /// A machine may be up or down. When it runs, it deletes its data and stops. Only a recovery
-    /// cancels a drain, but the machine can join again afterwards.
+    /// A machine may be up or down. When it runs, it deletes its data and stops. The cluster
+    /// completes the drain by itself, unless it is [cancelled](Self::cancel_drain).
     ///
     /// # Errors
-    /// Returns [`Error::InvalidInput`] if a machine is unknown, or if fewer machines than replicas
-    /// would remain. Also fails if the placement group, or a shard of these machines, has no
-    /// quorum.
+    /// Returns [`Error::InvalidInput`] if a machine is unknown, if fewer machines than replicas
+    /// would remain, or if those have no room for the replicas. Also fails if the placement group,
+    /// or a shard of these machines, has no quorum, and if the drain is cancelled meanwhile.
     pub async fn drain(&self, machines: &[Endpoint]) -> Result<()> {
         self.drain_boxed(machines).await
     }
@@ -123,16 +123,43 @@ impl Admin {
     #[inline(never)]
     fn drain_boxed<'a>(&'a self, machines: &'a [Endpoint]) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            self.check_quorums_for_drain(machines).await?;
+            let placement = self.directory.fetch().await?;
+            self.check_quorums_for_drain(&placement, machines)?;
+            self.check_room_for_drain(&placement, machines)?;
             let version = self.change(Change::Drain(machines.iter().cloned().collect())).await?;
             let remaining = |survey: &Survey| count_replicas_to_move(&survey.placement, machines);
-            self.wait(version, "replicas moved", self.timeout, remaining).await
+            self.wait(version, "replicas moved", self.timeout, remaining).await?;
+            check_removed(&placement, &*self.directory.current()?, machines)
         })
     }
 
-    /// A drain cannot be cancelled, so one that could not finish must not start.
-    async fn check_quorums_for_drain(&self, machines: &[Endpoint]) -> Result<()> {
-        let placement = self.directory.fetch().await?;
+    /// Keeps `machines` in the cluster, although their drain has started. The replicas that are
+    /// moving complete their moves, and the cluster then balances its shards again.
+    ///
+    /// # Errors
+    /// Returns [`Error::InvalidInput`] if a machine is unknown, or its drain is complete. Also
+    /// fails if the placement group has no quorum.
+    pub async fn cancel_drain(&self, machines: &[Endpoint]) -> Result<()> {
+        self.change_and_wait(Change::CancelDrain(machines.iter().cloned().collect())).await
+    }
+
+    /// A drain that has started is not refused again, so that its command can be repeated.
+    fn check_room_for_drain(&self, placement: &Placement, machines: &[Endpoint]) -> Result<()> {
+        let space = self.directory.availability().space;
+        let is_new = machines.iter().any(|machine| placement.is_active(machine));
+        let Some(shortfall) = placement.shortfall(&space, machines).filter(|_| is_new) else {
+            return Ok(());
+        };
+        let message = format!(
+            "draining {} would leave no room for {}: {shortfall}. First add a machine, enlarge a \
+             disk, or delete data",
+            list(machines),
+            Group::abbreviate(&shortfall.groups)
+        );
+        Err(Error::InvalidInput(message.into()))
+    }
+
+    fn check_quorums_for_drain(&self, placement: &Placement, machines: &[Endpoint]) -> Result<()> {
         let is_affected = |host: &Endpoint| machines.contains(host) && placement.is_active(host);
         let mut groups = placement.groups_where(|assignment| assignment.hosts().any(is_affected));
         let outages = self.directory.outages();
@@ -152,13 +179,14 @@ impl Admin {
     /// # Errors
     /// Fails if the placement group has no quorum.
     pub async fn set_replace_after(&self, time: Option<Duration>) -> Result<()> {
-        self.set_replace_after_boxed(time).await
+        self.change_and_wait(Change::ReplaceAfter(time)).await
     }
 
+    /// Applies `change`, and waits until the machines have learned of it.
     #[inline(never)]
-    fn set_replace_after_boxed(&self, time: Option<Duration>) -> BoxFuture<'_, Result<()>> {
+    fn change_and_wait(&self, change: Change) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let version = self.change(Change::ReplaceAfter(time)).await?;
+            let version = self.change(change).await?;
             self.wait(version, "changes", self.timeout, |_| 0).await
         })
     }
@@ -285,6 +313,17 @@ impl fmt::Debug for Admin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Admin({:?})", self.directory.addresses())
     }
+}
+
+/// Fails if one of `machines` was a member `before` its drain, and still is the same one `after`.
+fn check_removed(before: &Placement, after: &Placement, machines: &[Endpoint]) -> Result<()> {
+    for address in machines {
+        let id_in =
+            |placement: &Placement| placement.machines.get(address).map(|machine| machine.id);
+        let has_stayed = id_in(after).is_some() && id_in(after) == id_in(before);
+        ensure!(!has_stayed, Failed, "the drain of {address} was cancelled");
+    }
+    Ok(())
 }
 
 /// Returns the number of replicas that the drain of `machines` has yet to move.

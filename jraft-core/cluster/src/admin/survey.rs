@@ -15,7 +15,7 @@ use jraft_core::{GroupId, RaftError, Status};
 
 use crate::directory::Directory;
 use crate::error::{Error, Result, ensure};
-use crate::placement::{DrainedMachine, Group, Machine, Placement};
+use crate::placement::{DrainedMachine, Group, Machine, Placement, Space};
 use crate::protocol::Report;
 
 /// How long an operation waits for each page of the replicas of a machine.
@@ -122,6 +122,17 @@ impl Survey {
                         .is_some_and(|voter| follows(&voter.status, leader))
                 })
         })
+    }
+
+    pub(super) fn space(&self) -> Space {
+        Space::new(self.machines.values().flatten().map(|report| report.space_of_machine()))
+    }
+
+    /// Returns for how long `machine` has been down, according to the machine that has run longest.
+    pub(super) fn down_for(&self, machine: &Endpoint) -> Option<Duration> {
+        let reports = self.machines.values().flatten();
+        let witness = reports.max_by_key(|report| report.health.uptime)?;
+        witness.health.down_for.get(machine).copied().filter(|_| !self.is_up(machine))
     }
 
     /// Returns whether `machine` is part of the placement, and has responded.

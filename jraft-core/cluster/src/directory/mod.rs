@@ -8,7 +8,7 @@
 mod probing;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jraft_core::Runtime;
@@ -18,7 +18,7 @@ use jraft_core::members::Endpoint;
 use parking_lot::Mutex;
 
 use crate::error::{Error, Result, ensure};
-use crate::placement::{Availability, Group, MAX_MACHINES, Placement, Relation, Version};
+use crate::placement::{Availability, Group, MAX_MACHINES, Placement, Relation, Space, Version};
 use crate::protocol::{Process, ReplicaState, Report};
 use crate::sync::Watch;
 
@@ -38,6 +38,13 @@ pub(crate) struct Directory {
     /// Why the other machines do not accept this one, which must then stop.
     pub(crate) refusal: Watch<Option<Error>>,
     observed: Mutex<Observed>,
+    listeners: Mutex<Vec<Weak<dyn RoundListener>>>,
+}
+
+/// Reacts to what the probes have shown.
+pub(crate) trait RoundListener: Send + Sync {
+    /// Called after each round of probes. Must not block.
+    fn on_round(&self);
 }
 
 /// The machine that runs in this process.
@@ -83,6 +90,7 @@ impl Directory {
             closed: Watch::default(),
             refusal: Watch::default(),
             observed: Mutex::default(),
+            listeners: Mutex::default(),
         })
     }
 
@@ -224,6 +232,17 @@ impl Directory {
         for group in groups {
             *observed.leaderless_for.entry(group).or_default() += interval;
         }
+        drop(observed);
+
+        let listeners: Vec<_> = self.listeners.lock().iter().filter_map(Weak::upgrade).collect();
+        listeners.iter().for_each(|listener| listener.on_round());
+    }
+
+    /// Calls `listener` after each round, until it is dropped.
+    pub(crate) fn add_listener(&self, listener: Weak<dyn RoundListener>) {
+        let mut listeners = self.listeners.lock();
+        listeners.retain(|other| other.strong_count() > 0);
+        listeners.push(listener);
     }
 
     pub(crate) fn reports(&self) -> BTreeMap<Endpoint, Result<Arc<Report>>> {
@@ -293,9 +312,8 @@ impl Directory {
 
     /// Returns the machines that have been down for [`FAULT_TIME`], each with its last error.
     pub(crate) fn unreachable(&self) -> BTreeMap<Endpoint, String> {
-        let down_for = self.observed.lock().down_for.clone();
         let mut errors = BTreeMap::new();
-        for (machine, time) in down_for {
+        for (machine, time) in self.down_for() {
             if time >= FAULT_TIME
                 && let Err(error) = self.report(&machine)
             {
@@ -303,6 +321,11 @@ impl Directory {
             }
         }
         errors
+    }
+
+    /// Returns for how long each machine has been down.
+    pub(crate) fn down_for(&self) -> BTreeMap<Endpoint, Duration> {
+        self.observed.lock().down_for.clone()
     }
 
     /// Returns the machines of the placement that have not responded to their last probe.
@@ -320,7 +343,9 @@ impl Directory {
     pub(crate) fn availability(&self) -> Availability {
         let mut availability = Availability { down: self.down(), ..Availability::default() };
         let Some(placement) = self.placement.get() else { return availability };
-        for report in self.reports_of(&placement) {
+        let reports = self.reports_of(&placement);
+        availability.space = Space::new(reports.iter().map(|report| report.space_of_machine()));
+        for report in reports {
             if report.health.has_bad_disk() {
                 availability.bad_disk.insert(report.address.clone());
             }

@@ -1,12 +1,15 @@
 //! The data directory of a machine.
 //!
 //! ```text
-//! machine.json   its identity, and its copy of the placement
-//! LOST           exists once it was declared lost
-//! disk-check     rewritten every few seconds, to detect a failed disk
-//! raft/          the logs, snapshots and databases of its replicas
-//! restore/       the backups of shards that it is to bootstrap, without their databases
+//! machine.json      its identity, and its copy of the placement
+//! LOST              exists once it was declared lost
+//! raft/             the logs, snapshots and databases of its replicas
+//! jraft-disk-check  rewritten every few seconds, to detect a failed disk
+//! jraft-uploads/    the backups of shards that it is to bootstrap, without their databases
+//! jraft-deleted/    what remains of `raft/` while a drained machine deletes it
 //! ```
+//!
+//! The last three are deleted as a whole, so they have names that an operator would not choose.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -125,7 +128,7 @@ impl DataDir {
     }
 
     pub(super) fn uploads(&self) -> DiskPath {
-        self.root.join("restore")
+        self.root.join("jraft-uploads")
     }
 
     pub(super) fn upload(&self, backup_id: u64, shard: usize) -> DiskPath {
@@ -140,7 +143,7 @@ impl DataDir {
         self.root
             .run(move |disk, root| {
                 // A crash must not leave a part of the directory for the next start.
-                let deleted = root.join("deleted");
+                let deleted = root.join("jraft-deleted");
                 disk.remove_tree(&deleted)?;
                 if disk.exists(&raft).map_err(Error::storage)? {
                     disk.rename(&raft, &deleted).map_err(Error::storage)?;

@@ -1,21 +1,31 @@
-//! Writes to the data directory every few seconds, and measures its size.
+//! Writes to the data directory every few seconds, and measures its disk and its replicas.
 //!
 //! An idle machine writes nothing else, and would not notice that its disk has failed.
 
+use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
 
+use jraft_core::Node;
 use jraft_core::env::MonoTime;
-use jraft_core::storage::Disk;
+use jraft_core::internal::NodeExt;
+use jraft_core::option::RuntimeOptions;
+use jraft_core::storage::{Disk, FileSystemSpace};
 use parking_lot::Mutex;
 
 use crate::error::Error;
 use crate::files::DiskPath;
+use crate::placement::{Group, MachineSpace};
 use crate::protocol::{DiskUsage, Health};
 
-const FILE: &str = "disk-check";
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const FILE: &str = "jraft-disk-check";
+/// How often the space is measured. A move waits for that.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The disk is written to, and all files are counted, once per this many measurements.
+const MEASUREMENTS_PER_CHECK: u64 = 5;
+/// The files that a log takes however small it is: its active segment, the one before, and a spare.
+const LOG_SEGMENTS: u64 = 3;
 
 #[derive(Default)]
 pub(super) struct DiskCheck(Mutex<State>);
@@ -25,19 +35,76 @@ struct State {
     running_since: Option<MonoTime>,
     error: Option<String>,
     usage: Option<DiskUsage>,
+    space: Option<Arc<MachineSpace>>,
+}
+
+/// The sizes of the files in the data directory.
+#[derive(Clone, Copy, Default)]
+struct FileSizes {
+    all_bytes: u64,
+    log_bytes: u64,
 }
 
 impl DiskCheck {
-    pub(super) async fn run(&self, dir: &DiskPath) -> ! {
+    /// `replicas` returns the nodes that run in `dir`.
+    pub(super) async fn run(
+        &self,
+        dir: &DiskPath,
+        options: &RuntimeOptions,
+        replicas: impl Fn() -> Vec<(Group, Node)>,
+    ) -> ! {
         let env = dir.runtime.env();
+        let mut files = FileSizes::default();
+        let mut round = 0_u64;
         loop {
             self.0.lock().running_since = Some(env.clock.now());
-            let written = dir.run(|disk, path| write(disk, path).map_err(Error::storage)).await;
-            let usage = dir.run(|disk, path| Ok(measure(disk, path))).await.ok().flatten();
-            let error = written.err().map(|error| error.to_string());
-            *self.0.lock() = State { running_since: None, error, usage };
-            env.sleep(CHECK_INTERVAL).await;
+            if round.is_multiple_of(MEASUREMENTS_PER_CHECK) {
+                files = self.write_and_count_files(dir).await;
+            }
+            self.measure(dir, options, &replicas(), files).await;
+            self.0.lock().running_since = None;
+            round += 1;
+            env.sleep(INTERVAL).await;
         }
+    }
+
+    async fn write_and_count_files(&self, dir: &DiskPath) -> FileSizes {
+        let written = dir.run(|disk, path| write(disk, path).map_err(Error::storage)).await;
+        self.0.lock().error = written.err().map(|error| error.to_string());
+        dir.run(|disk, path| Ok(count_files(disk, path))).await.unwrap_or_default()
+    }
+
+    async fn measure(
+        &self,
+        dir: &DiskPath,
+        options: &RuntimeOptions,
+        replicas: &[(Group, Node)],
+        files: FileSizes,
+    ) {
+        // The replicas are measured before the disk, so that what they write meanwhile counts twice
+        // instead of not at all.
+        let mut space = measure_replicas(replicas);
+        let reusable_bytes =
+            replicas.last().map_or(0, |(_, node)| node.metrics().log.reusable_bytes);
+        let measured = dir.run(|disk, path| disk.space(path).map_err(Error::storage)).await;
+        let Ok(system @ FileSystemSpace { free_bytes, total_bytes }) = measured else { return };
+
+        let reserve = system.reserve_bytes(options);
+        // Half of the reserve must be outside the database, for the log.
+        let counted_bytes = if free_bytes < reserve / 2 { 0 } else { reusable_bytes };
+        let available_bytes = free_bytes + counted_bytes;
+        // The margin lets the replicas grow while they move.
+        let margin = reserve / 8;
+        let log_growth = (LOG_SEGMENTS * options.wal_segment_bytes).saturating_sub(files.log_bytes);
+        space.room_bytes =
+            available_bytes.saturating_sub(reserve.saturating_add(margin + log_growth));
+
+        let data_bytes = files.all_bytes.saturating_sub(counted_bytes);
+        let usable_bytes = (data_bytes + available_bytes).saturating_sub(reserve);
+        let mut state = self.0.lock();
+        state.usage =
+            Some(DiskUsage { data_bytes, usable_bytes, free_bytes: available_bytes, total_bytes });
+        state.space = Some(space.into());
     }
 
     pub(super) fn add_to(&self, health: &mut Health, now: MonoTime) {
@@ -45,6 +112,7 @@ impl DiskCheck {
         health.disk_stall = health.disk_stall.max(now.since(state.running_since.unwrap_or(now)));
         health.disk_error.clone_from(&state.error);
         health.disk_usage = state.usage;
+        health.space.clone_from(&state.space);
     }
 }
 
@@ -54,25 +122,22 @@ fn write(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     file.sync_data()
 }
 
-fn measure(disk: &dyn Disk, dir: &Path) -> Option<DiskUsage> {
-    if !disk.is_real() {
-        return None;
-    }
-    let file_system = rustix::fs::statvfs(dir).ok()?;
-    Some(DiskUsage {
-        data_bytes: size_of_tree(dir),
-        free_bytes: file_system.f_bavail * file_system.f_frsize,
-        total_bytes: file_system.f_blocks * file_system.f_frsize,
-    })
+fn count_files(disk: &dyn Disk, dir: &Path) -> FileSizes {
+    FileSizes { all_bytes: disk.used_bytes(dir), log_bytes: disk.used_bytes(&dir.join("raft/log")) }
 }
 
-/// Skips the files that are deleted meanwhile. Opens none, because closing a file would release
-/// SQLite's locks on it.
-fn size_of_tree(dir: &Path) -> u64 {
-    let mut bytes = 0;
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let Ok(metadata) = entry.metadata() else { continue };
-        bytes += if metadata.is_dir() { size_of_tree(&entry.path()) } else { metadata.len() };
+fn measure_replicas(replicas: &[(Group, Node)]) -> MachineSpace {
+    let mut space = MachineSpace::default();
+    for (group, node) in replicas {
+        let (Group::Shard(shard), Some(bytes)) = (*group, node.stored_bytes()) else { continue };
+        space.replica_bytes.insert(shard, bytes);
+        let report = node.report();
+        let status = &report.status;
+        let is_installing = status.snapshot_progress.is_some_and(|job| job.is_install);
+        let is_member = status.conf.contains(&status.id) || status.old_conf.contains(&status.id);
+        if report.lost_data || report.lost_database || is_installing || !is_member {
+            space.incomplete.insert(shard);
+        }
     }
-    bytes
+    space
 }

@@ -129,6 +129,12 @@ impl Host {
             .ok_or_else(|| Error::Unavailable(format!("it has no replica of {name}").into()))
     }
 
+    /// Returns the replicas that are running.
+    pub(super) fn nodes(&self) -> Vec<(Group, Node)> {
+        let replicas = self.replicas.lock();
+        replicas.iter().filter_map(|(group, node)| Some((*group, node.clone()?))).collect()
+    }
+
     /// Returns the origin of a group, if it requires anything of this machine.
     pub(super) fn own_origin<'a>(
         &self,

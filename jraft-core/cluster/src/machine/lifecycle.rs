@@ -96,7 +96,7 @@ async fn serve(
         error = host.directory.refusal.wait_for(|refusal| refusal) => Err(error),
         never = host.directory.follow(INTERVAL) => never,
         never = report::keep_updated(host) => never,
-        never = host.disk_check.run(&host.data.root) => never,
+        never = host.disk_check.run(&host.data.root, &host.options.runtime, || host.nodes()) => never,
         never = events::log_changes(host) => never,
     }
 }

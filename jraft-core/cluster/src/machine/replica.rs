@@ -294,7 +294,7 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
         } else if node.is_leader() {
             let result = membership::reconcile(host, &placement, group, node).await;
             host.record(group, "change its members", result);
-        } else if is_needed || node.report().open_exports > 0 {
+        } else if is_needed || !node.report().transfers.is_empty() {
             // A backup that reads a removed replica would have to start again.
             host.problems.lock().remove(&group);
         } else {

@@ -93,6 +93,7 @@ fn observe(host: &Host, nodes: &Nodes) -> Health {
     let mut health = Health {
         uptime: now.since(host.started_at),
         down: host.directory.down(),
+        down_for: host.directory.down_for(),
         unreachable: host.directory.unreachable(),
         outages: host.directory.outages(),
         ..Health::default()

@@ -22,6 +22,7 @@ pub(crate) enum Change {
     /// Adds a machine, or updates its zone and metadata.
     Register(Endpoint, Machine),
     Drain(BTreeSet<Endpoint>),
+    CancelDrain(BTreeSet<Endpoint>),
     ReplaceAfter(Option<Duration>),
     /// Changes the desired replicas of some groups.
     Assign(Vec<(Group, BTreeSet<Endpoint>)>),
@@ -85,6 +86,7 @@ impl Placement {
             Change::Start(_) => {}
             Change::Register(address, machine) => self.register(address, machine)?,
             Change::Drain(machines) => self.drain(&machines)?,
+            Change::CancelDrain(machines) => self.cancel_drain(&machines)?,
             Change::ReplaceAfter(time) => self.settings.replace_after = time,
             Change::Assign(moves) => {
                 for (group, replicas) in moves {
@@ -167,6 +169,21 @@ impl Placement {
             list(machines),
             self.settings.replicas
         );
+        Ok(())
+    }
+
+    fn cancel_drain(&mut self, machines: &BTreeSet<Endpoint>) -> Result<()> {
+        for address in machines {
+            let Some(machine) = self.machines.get_mut(address) else {
+                let reason = if self.has_drained(address) {
+                    "is drained already: it can join again with an empty data directory"
+                } else {
+                    "is not a machine of this cluster"
+                };
+                return Err(Error::InvalidInput(format!("{address} {reason}").into()));
+            };
+            machine.is_draining = false;
+        }
         Ok(())
     }
 

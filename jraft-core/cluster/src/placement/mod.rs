@@ -10,6 +10,8 @@
 //!    has *settled*.
 //! 4. The old machine asks that leader to confirm its removal, and deletes its replica.
 //!
+//! A move starts only if its target has room for the shard above its reserve (`space`).
+//!
 //! Only the creation of a cluster, its recovery and a change of its addresses bypass the placement
 //! group. Each starts a *generation*, with a new placement group. Its placement supersedes the
 //! earlier ones, unless they prove that it was based on outdated machines.
@@ -33,6 +35,7 @@ mod addresses;
 mod change;
 mod planner;
 mod recoveries;
+mod space;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -41,6 +44,7 @@ pub(crate) use self::addresses::{AddressMapping, check_machine_address};
 pub(crate) use self::change::{Change, PlacementApp};
 pub(crate) use self::planner::{Availability, Planner};
 pub(crate) use self::recoveries::Relation;
+pub(crate) use self::space::{MachineSpace, Space};
 pub(crate) use self::state::{Ancestor, DrainedMachine, MAX_MACHINES, MAX_SHARDS, Origin, Source};
 pub use self::state::{
     AppVersions, Assignment, Group, Machine, Placement, SLOTS, Settings, Version, slot_of,

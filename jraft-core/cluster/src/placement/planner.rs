@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jraft_core::members::Endpoint;
 
 use super::change::Change;
+use super::space::{Shortfall, Space};
 use super::state::{Assignment, Group, Placement};
 
 /// The maximum number of replicas that move to one machine at a time. The limit is per machine, so
@@ -28,6 +29,7 @@ pub(crate) struct Availability {
     pub(crate) stuck: BTreeSet<(Endpoint, Group)>,
     /// The replicas that have been unhealthy for longer than `Settings::replace_after`.
     pub(crate) overdue: BTreeSet<(Endpoint, Group)>,
+    pub(crate) space: Space,
 }
 
 pub(crate) struct Planner<'a> {
@@ -37,6 +39,8 @@ pub(crate) struct Planner<'a> {
     /// The machine whose overdue replicas are rebuilt.
     replaced: Option<&'a Endpoint>,
     loads: BTreeMap<Endpoint, Load>,
+    /// The disk space that each machine has left after its moves, if it has been measured.
+    rooms: BTreeMap<Endpoint, u64>,
     moves: Vec<(Group, Replicas)>,
 }
 
@@ -65,11 +69,32 @@ struct Rank {
     load: Load,
 }
 
+/// Forecasts of what the planner would do if all machines were healthy.
 impl Placement {
-    /// Returns whether no replica is moving, and none would move if all machines were healthy.
-    pub fn is_balanced(&self) -> bool {
+    /// Returns whether no replica is moving, and none would move.
+    pub(crate) fn is_balanced(&self, space: &Space) -> bool {
         self.groups().all(|(_, assignment)| assignment.is_settled())
-            && Planner::new(self, &Availability::default()).next_change().is_none()
+            && Planner::new(self, &Availability::with_space(space)).next_change().is_none()
+    }
+
+    /// Returns the replicas that would find no room, if `leaving` were drained in addition to the
+    /// machines that are draining. Returns `None` if there are none.
+    pub(crate) fn shortfall(&self, space: &Space, leaving: &[Endpoint]) -> Option<Shortfall> {
+        let availability = Availability::with_space(space);
+        let mut planner = Planner::new(self, &availability);
+        for address in leaving {
+            if let Some(machine) = planner.placement.machines.get_mut(address) {
+                machine.is_draining = true;
+            }
+        }
+        let shortfall = planner.place_missing_replicas();
+        (!shortfall.groups.is_empty()).then_some(shortfall)
+    }
+}
+
+impl Availability {
+    fn with_space(space: &Space) -> Self {
+        Self { space: space.clone().optimistic(), ..Self::default() }
     }
 }
 
@@ -80,19 +105,20 @@ impl<'a> Planner<'a> {
             availability,
             replaced: None,
             loads: BTreeMap::new(),
+            rooms: availability.space.rooms(placement),
             moves: Vec::new(),
         };
-        planner.count_loads();
+        for (group, assignment) in placement.groups() {
+            planner.change_loads(group, assignment, /* difference */ 1);
+        }
         planner
     }
 
     /// Returns what the leader of the placement group should propose now.
     pub(crate) fn next_change(mut self) -> Option<Change> {
         self.replaced = self.machine_to_replace();
-        let groups: Vec<_> =
-            self.movable_groups().map(|(group, assignment)| (group, assignment.clone())).collect();
-        for (group, assignment) in &groups {
-            self.repair(*group, assignment);
+        for (group, assignment) in self.movable_groups() {
+            self.repair(group, &assignment);
         }
         while let Some((group, replicas)) = self.balance() {
             self.assign(group, replicas);
@@ -104,6 +130,31 @@ impl<'a> Planner<'a> {
     pub(crate) fn fill(&mut self, group: Group) -> Option<&mut Assignment> {
         self.assign(group, self.best_replicas(group, self.placement.assignment(group)?));
         self.placement.assignment_mut(group)
+    }
+
+    /// Plans all moves that give groups their number of active replicas, without waiting for any.
+    fn place_missing_replicas(&mut self) -> Shortfall {
+        let wanted = self.placement.settings.replicas.min(self.placement.count_active_machines());
+        let lacks_replica = |placement: &Placement, replicas: &Replicas| {
+            replicas.iter().filter(|machine| placement.is_active(machine)).count() < wanted
+        };
+        let mut groups = self.movable_groups();
+        groups.retain(|(_, assignment)| lacks_replica(&self.placement, &assignment.replicas));
+
+        let mut shortfall = Shortfall::default();
+        let mut full = BTreeSet::new();
+        for (group, assignment) in groups {
+            let best = self.best_replicas(group, &assignment);
+            if lacks_replica(&self.placement, &best) {
+                shortfall.groups.push(group);
+                shortfall.bytes += self.availability.space.bytes_of(group);
+                full.extend(self.targets().filter(|machine| !best.contains(*machine)).cloned());
+            }
+            self.assign(group, best);
+        }
+        shortfall.rooms = self.rooms.clone();
+        shortfall.rooms.retain(|machine, _| full.contains(machine));
+        shortfall
     }
 
     /// Returns the one machine whose overdue replicas may be rebuilt now. One whose replicas are
@@ -118,9 +169,7 @@ impl<'a> Planner<'a> {
             if current.leaving.contains(machine) {
                 return Some(machine);
             }
-            if current.relies_on(machine)
-                && self.targets().any(|target| !current.is_hosted_on(target))
-            {
+            if current.relies_on(machine) && self.new_hosts(*group, current).next().is_some() {
                 next = next.or(Some(machine));
             }
         }
@@ -165,7 +214,7 @@ impl<'a> Planner<'a> {
         let needs_replica = staying.count() < self.placement.settings.replicas;
 
         let mut candidates: Vec<_> = current.hosts().filter(can_stay).collect();
-        candidates.extend(self.targets().filter(|machine| !current.is_hosted_on(machine)));
+        candidates.extend(self.new_hosts(group, current));
         candidates.retain(|machine| {
             needs_replica || current.replicas.contains(*machine) || self.is_stable(machine)
         });
@@ -176,7 +225,9 @@ impl<'a> Planner<'a> {
     fn can_stay(&self, machine: &Endpoint, group: Group, current: &Assignment) -> bool {
         let is_stuck = self.availability.stuck.contains(&(machine.clone(), group))
             || self.availability.bad_disk.contains(machine);
-        current.relies_on(machine) || !is_stuck
+        // A move that was redirected no longer has its space set aside.
+        let has_room = current.replicas.contains(machine) || self.has_room(machine, group);
+        current.relies_on(machine) || (!is_stuck && has_room)
     }
 
     fn must_leave(&self, machine: &Endpoint, group: Group) -> bool {
@@ -229,11 +280,13 @@ impl<'a> Planner<'a> {
 
     /// Returns a shard that can move between these machines, and its replicas after the move.
     fn shard_to_move(&self, from: &Endpoint, to: &Endpoint) -> Option<(Group, Replicas)> {
-        for (group, assignment) in self.movable_groups() {
+        for (group, assignment) in self.placement.groups() {
             let can_move = group != Group::Placement
                 && assignment.is_settled()
                 && assignment.relies_on(from)
-                && !assignment.relies_on(to);
+                && !assignment.relies_on(to)
+                && self.is_movable(group, assignment)
+                && self.has_room(to, group);
             if !can_move {
                 continue;
             }
@@ -256,31 +309,38 @@ impl<'a> Planner<'a> {
     }
 
     fn assign(&mut self, group: Group, replicas: Replicas) {
-        debug_assert!(
-            self.are_new_hosts_targets(group, &replicas),
-            "only a healthy machine receives a replica"
-        );
-        if let Some(assignment) = self.placement.assignment_mut(group) {
-            assignment.set_replicas(replicas.clone());
-            self.moves.push((group, replicas));
-            self.count_loads();
+        let Some(old) = self.placement.assignment(group).cloned() else { return };
+        for machine in replicas.iter().filter(|machine| !old.is_hosted_on(machine)) {
+            assert!(self.is_target(machine), "only a healthy machine receives a replica");
+            assert!(self.has_room(machine, group), "a replica moves only to where it fits");
         }
+        for machine in replicas.difference(&old.replicas) {
+            let bytes = self.availability.space.missing_bytes(machine, group);
+            if let Some((room, bytes)) = self.rooms.get_mut(machine).zip(bytes) {
+                *room = room.saturating_sub(bytes);
+            }
+        }
+
+        let mut new = old.clone();
+        new.set_replicas(replicas.clone());
+        self.change_loads(group, &old, /* difference */ -1);
+        self.change_loads(group, &new, /* difference */ 1);
+        *self.placement.assignment_mut(group).expect("the group exists") = new;
+        self.moves.push((group, replicas));
     }
 
-    fn are_new_hosts_targets(&self, group: Group, replicas: &Replicas) -> bool {
-        let Some(current) = self.placement.assignment(group) else { return true };
-        replicas.iter().all(|machine| current.is_hosted_on(machine) || self.is_target(machine))
-    }
-
-    fn count_loads(&mut self) {
-        let mut loads = BTreeMap::<_, Load>::new();
-        for machine in self.placement.shards.iter().flat_map(|shard| &shard.replicas) {
-            loads.entry(machine.clone()).or_default().shards += 1;
+    /// Adds `difference` to the loads that `assignment` causes.
+    fn change_loads(&mut self, group: Group, assignment: &Assignment, difference: isize) {
+        let is_movable = self.is_movable(group, assignment);
+        for machine in &assignment.replicas {
+            let load = self.loads.entry(machine.clone()).or_default();
+            if group != Group::Placement {
+                load.shards = load.shards.saturating_add_signed(difference);
+            }
+            if is_movable && assignment.joining.contains(machine) {
+                load.incoming = load.incoming.saturating_add_signed(difference);
+            }
         }
-        for machine in self.movable_groups().flat_map(|(_, assignment)| &assignment.joining) {
-            loads.entry(machine.clone()).or_default().incoming += 1;
-        }
-        self.loads = loads;
     }
 
     fn load(&self, machine: &Endpoint) -> Load {
@@ -291,12 +351,29 @@ impl<'a> Planner<'a> {
         self.load(machine).incoming < MAX_INCOMING
     }
 
-    /// Returns the groups that can complete a move. Any other would occupy its target indefinitely.
-    fn movable_groups(&self) -> impl Iterator<Item = (Group, &Assignment)> {
-        let leaderless = &self.availability.leaderless;
-        self.placement
-            .groups()
-            .filter(|(group, assignment)| !leaderless.contains(group) && !assignment.is_missing())
+    fn movable_groups(&self) -> Vec<(Group, Assignment)> {
+        let groups = self.placement.groups();
+        let movable = groups.filter(|(group, assignment)| self.is_movable(*group, assignment));
+        movable.map(|(group, assignment)| (group, assignment.clone())).collect()
+    }
+
+    /// Returns whether a group can complete a move. Any other would occupy its target indefinitely.
+    fn is_movable(&self, group: Group, assignment: &Assignment) -> bool {
+        !self.availability.leaderless.contains(&group) && !assignment.is_missing()
+    }
+
+    /// Returns the machines that can receive a further replica of `group`.
+    fn new_hosts<'b>(
+        &'b self,
+        group: Group,
+        current: &'b Assignment,
+    ) -> impl Iterator<Item = &'b Endpoint> {
+        self.targets()
+            .filter(move |machine| !current.is_hosted_on(machine) && self.has_room(machine, group))
+    }
+
+    fn has_room(&self, machine: &Endpoint, group: Group) -> bool {
+        self.availability.space.fits(machine, group, self.rooms.get(machine).copied())
     }
 
     fn targets(&self) -> impl Iterator<Item = &Endpoint> {

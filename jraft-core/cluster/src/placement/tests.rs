@@ -82,6 +82,19 @@ impl Model {
         moves
     }
 
+    /// Reports the room of each machine. Each shard has 10 bytes.
+    fn measure(&mut self, rooms: &[u64]) {
+        let placement = self.placement();
+        let measure = |(number, room): (usize, &u64)| {
+            let shards = placement.shards.iter().enumerate();
+            let stored = shards.filter(|(_, shard)| shard.relies_on(&address(number)));
+            let replica_bytes = stored.map(|(shard, _)| (shard, 10)).collect();
+            let space = MachineSpace { room_bytes: *room, replica_bytes, ..Default::default() };
+            (address(number), Some(Arc::new(space)))
+        };
+        self.availability.space = Space::new(rooms.iter().enumerate().map(measure));
+    }
+
     fn loads(&self) -> Vec<usize> {
         let placement = self.placement();
         let load = |machine| placement.shards.iter().filter(|it| it.relies_on(machine)).count();
@@ -105,7 +118,7 @@ fn zone_holds_quorum_only_if_there_are_too_few() {
     {
         let placement = Model::new(zones, 12, replicas).placement();
         assert!(
-            placement.is_balanced()
+            placement.is_balanced(&Space::default())
                 && placement.groups().all(|(_, it)| it.replicas.len() == replicas)
         );
         assert_eq!(
@@ -160,6 +173,43 @@ fn move_to_dead_or_full_machine_is_undone() {
         model.converge();
         assert_eq!(model.loads(), [8, 8, 8, 0]);
     }
+}
+
+#[test]
+fn replicas_move_only_to_where_they_fit() {
+    let mut model = Model::new("---", 8, 3);
+    model.join(3, '-');
+    model.measure(&[0, 0, 0]);
+    assert!(!model.plan(), "the new machine has not been measured");
+    // The moves that have started count, although no report has them yet.
+    model.measure(&[0, 0, 0, 35]);
+    model.converge();
+    assert_eq!(model.loads()[3], 3);
+
+    model.measure(&[0, 0, 0, 1000]);
+    model.converge();
+    assert_eq!(model.loads(), [6; 4]);
+}
+
+#[test]
+fn shortfall_names_replicas_that_a_drain_could_not_place() {
+    let mut model = Model::new("----", 8, 3);
+    let shortfall =
+        |model: &Model| model.placement().shortfall(&model.availability.space, &[address(0)]);
+    model.measure(&[0, 20, 20, 20]);
+    assert!(shortfall(&model).is_none());
+
+    model.measure(&[0, 20, 20, 15]);
+    let text = shortfall(&model).unwrap().to_string();
+    assert_eq!(text, "10 B to place, but above its reserve m03:1 has room for 5 B");
+    model.drain(0).unwrap();
+    model.converge();
+    assert_eq!(model.loads(), [1, 8, 8, 7]);
+
+    model.app.apply(Change::CancelDrain([address(0)].into())).unwrap();
+    model.measure(&[1000; 4]);
+    model.converge();
+    assert_eq!(model.loads(), [6; 4]);
 }
 
 #[test]

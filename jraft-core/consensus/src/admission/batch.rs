@@ -168,7 +168,7 @@ impl Admission {
         state: &NodeState,
         now: MonoTime,
     ) -> Result<(), AdmissionError> {
-        if let Some(reason) = state.proposal_rejection_reason() {
+        if let Some(reason) = state.proposal_rejection_reason(now) {
             return Err(AdmissionError::Raft(reason));
         }
         state.check_expected_term(Some(header.term)).map_err(AdmissionError::Raft)?;

@@ -56,7 +56,7 @@ impl Admission {
     ) {
         let expires_at = step.raft.now + time.min(MAX_HOLD_TIME);
         let hold = Hold { backup_id, expires_at, responder: Some(responder) };
-        match round_rejection_error(state) {
+        match round_rejection_error(state, step.raft.now) {
             Some(error) => hold.end(error, step),
             None if self.is_holding_commands() => {
                 hold.end(AdmissionError::HeldForOtherBackup, step);

@@ -133,7 +133,8 @@ impl Admission {
         step: &mut AdmissionStep,
     ) {
         self.reset_if_leadership_changed(state, step);
-        if self.queues_proposals(state) && state.proposal_rejection_reason().is_none() {
+        if self.queues_proposals(state) && state.proposal_rejection_reason(step.raft.now).is_none()
+        {
             self.queue_tasks(tasks, state, step);
         } else {
             state.on_proposals(tasks, &mut step.raft);

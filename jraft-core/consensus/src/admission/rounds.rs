@@ -258,7 +258,7 @@ impl Admission {
         if self.queued_bytes() == 0 {
             return;
         }
-        if let Some(error) = round_rejection_error(state) {
+        if let Some(error) = round_rejection_error(state, step.raft.now) {
             self.reject_queue(&error, step);
             return;
         }
@@ -302,7 +302,7 @@ impl Admission {
         };
         self.rounds_failing_since = None;
         state.set_cannot_evaluate(false);
-        if state.last_log() != base || round_rejection_error(state).is_some() {
+        if state.last_log() != base || round_rejection_error(state, step.raft.now).is_some() {
             return;
         }
 
@@ -324,7 +324,7 @@ impl Admission {
         if self.queued_bytes() == 0 {
             return;
         }
-        if let Some(error) = round_rejection_error(state) {
+        if let Some(error) = round_rejection_error(state, step.raft.now) {
             self.reject_queue(&error, step);
             return;
         }
@@ -368,8 +368,8 @@ impl Admission {
 
 /// Returns why this node cannot append a round. A log that only fills its memory is no reason,
 /// because it shrinks as soon as the last round is applied.
-pub(super) fn round_rejection_error(state: &NodeState) -> Option<AdmissionError> {
-    match state.proposal_rejection_reason()? {
+pub(super) fn round_rejection_error(state: &NodeState, now: MonoTime) -> Option<AdmissionError> {
+    match state.proposal_rejection_reason(now)? {
         Reason::LogFull(_) => None,
         reason => Some(AdmissionError::Raft(reason)),
     }

@@ -5,11 +5,13 @@
 //! therefore remain the leader, and reject every write once its memory has filled with unpersisted
 //! entries.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jraft_spi::Status;
 use jraft_spi::env::MonoTime;
 
+use crate::event::DiskUser;
 use crate::ids::WriteId;
 
 /// Tracks the progress of the local disk.
@@ -22,8 +24,8 @@ pub(crate) struct DiskWatchdog {
     pub(crate) full: Option<FullDisk>,
     /// Set while this node rejects entries because it cannot compact its log to its share.
     pub(crate) over_share: Option<OverShare>,
-    /// Whether the disk of the database is almost full (`low_space`).
-    pub(crate) is_low_on_space: bool,
+    /// What is almost out of space (`low_space`).
+    pub(crate) low_space: BTreeSet<DiskUser>,
     /// The write that is being timed. There is at most one.
     timed_write: Option<TimedWrite>,
     /// When the last timed write completed, and how long it took.

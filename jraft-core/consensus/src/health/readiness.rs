@@ -171,7 +171,7 @@ impl NodeState {
         }
         if !progress.is_caught_up(self.timing().election_timeout, now) {
             return Some(match target.filter(|target| target.index > position) {
-                Some(target) => format!("{} entries behind", target.index.0 - position.0),
+                Some(target) => self.describe_lag(position, target.index),
                 None => "has not caught up with the leader's log".to_owned(),
             });
         }
@@ -182,6 +182,18 @@ impl NodeState {
             return Some(problem.to_owned());
         }
         None
+    }
+
+    /// Says why this node is at `position`, and not at the later index `target`.
+    fn describe_lag(&self, position: LogIndex, target: LogIndex) -> String {
+        let entries = target.0 - position.0;
+        if self.leadership.is_none() {
+            format!("{entries} entries behind")
+        } else if position < self.committed().min(self.log.durable()) {
+            format!("{entries} entries of its own log are not applied yet")
+        } else {
+            format!("{entries} entries of its own log are not persisted by a quorum yet")
+        }
     }
 
     /// A restarted node does not vote until any lease that it granted earlier has expired.
@@ -237,7 +249,7 @@ impl NodeState {
         let Some(leadership) = &mut self.leadership else { return };
         let last = self.log.last().index;
         for replicator in leadership.replicators.values_mut() {
-            replicator.update_progress(last, now);
+            replicator.update_progress(last, &self.setup.timing, now);
         }
         self.health.reported = ReportedHealth::Healthy { term: self.term, at: now };
     }

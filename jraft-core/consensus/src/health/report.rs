@@ -41,7 +41,8 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         group_time_ms: None,
         leader_age_ms: 0,
         full_snapshot: LogIndex::ZERO,
-        open_exports: 0,
+        transfers: Vec::new(),
+        space_shortage: None,
         failure_tolerance: None,
         warnings: Vec::new(),
         state_divergence: None,
@@ -91,9 +92,7 @@ impl NodeState {
             warnings.into_iter().flatten().map(|warning| warning.message().to_owned()).collect();
 
         report.app_failures.extend(self.stalled_save_reason().map(|reason| reason.to_string()));
-        let shortage = self.space_shortage_during_export();
-        report.app_failures.extend(shortage.map(|error| error.message().to_owned()));
-        report.open_exports = self.snapshots.activity.open_exports;
+        report.space_shortage = self.space_shortage(now).map(|error| error.message().to_owned());
         report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
         report.incarnation = self.data.incarnation;
         let recorded = self.conf.incarnations.iter().map(|(voter, id)| (voter.clone(), *id));
@@ -142,6 +141,11 @@ impl NodeState {
         self.log.durable() < self.log.last().index
     }
 
+    /// Estimates the size of the entries on disk.
+    pub fn log_disk_bytes(&self) -> u64 {
+        self.snapshots.retention.bytes_after(self.log.first().prev())
+    }
+
     /// Fills in the time since the last leader contact, and the gauges of the log and the
     /// snapshots.
     pub fn add_to_metrics(&self, now: MonoTime, metrics: &mut NodeMetrics) {
@@ -150,12 +154,12 @@ impl NodeState {
                 Some(elapsed_ms(now, self.election.last_leader_contact));
         }
         let log = &mut metrics.log;
-        log.is_low_on_space = self.health.disk.is_low_on_space;
+        log.is_low_on_space = self.is_own_disk_low();
         log.first = self.log.first();
         log.snapshot_save_ms = self.snapshots.save_duration.map(in_millis);
         log.snapshot_install_ms = self.snapshots.install_duration.map(in_millis);
         log.memory_bytes = self.log.bytes_in_memory() as u64;
-        log.disk_bytes = self.snapshots.retention.bytes_after(self.log.first().prev());
+        log.disk_bytes = self.log_disk_bytes();
         log.oldest_entry_age_ms =
             elapsed_ms(now, self.snapshots.retention.oldest_write_time().unwrap_or(now));
     }

@@ -97,7 +97,7 @@ impl NodeState {
         MemberReport {
             applied: self.health.applied_hashes.latest(),
             is_unready: !self.is_ready(step.now),
-            is_low_on_space: self.health.disk.is_low_on_space,
+            is_low_on_space: self.is_own_disk_low(),
             lost_checkpoint: self.lost_checkpoint(),
             fitness: self.own_fitness(step.now),
             is_quarantined: self.election.handover.backoff.is_quarantined(step.now),

@@ -3,6 +3,7 @@
 //! The last methods of this file are for a caller that decides itself what to append, and when.
 
 use bytes::Bytes;
+use jraft_spi::env::MonoTime;
 use jraft_spi::message::EntryBatch;
 use jraft_spi::{HistoryId, LogEntry, LogId, PeerId, Term};
 
@@ -18,7 +19,7 @@ impl NodeState {
     /// Appends `tasks` in order, or rejects them, and leaves the vector empty. The entries are
     /// persisted and replicated at the end of the step, by [`Self::after_events`].
     pub fn on_proposals(&mut self, tasks: &mut Vec<ProposedTask>, step: &mut Step) {
-        if let Some(reason) = self.proposal_rejection_reason() {
+        if let Some(reason) = self.proposal_rejection_reason(step.now) {
             for task in tasks.drain(..) {
                 step.push(Effect::Rejected { task, reason: reason.clone() });
             }
@@ -86,11 +87,13 @@ impl NodeState {
     ///
     /// The log is *full* if its in-memory entries exceed their size limit or the disk is full.
     /// Rejecting proposals then provides backpressure.
-    pub(crate) fn proposal_rejection_reason(&self) -> Option<Reason> {
+    pub(crate) fn proposal_rejection_reason(&self, now: MonoTime) -> Option<Reason> {
         match self.role {
             Role::Leader if self.health.halt.is_some() => self.halt_reason(),
             Role::Leader if self.is_log_full() => Some(self.log_full_reason()),
-            Role::Leader => None,
+            // With a database, it depends on the command whether it needs space.
+            Role::Leader if self.has_database() => None,
+            Role::Leader => self.space_shortage(now).map(Reason::DiskFull),
             Role::Transferring => Some(Reason::TransferInProgress),
             Role::ShuttingDown | Role::Shutdown => Some(Reason::ShuttingDown(self.id().clone())),
             _ => Some(Reason::NotLeader),

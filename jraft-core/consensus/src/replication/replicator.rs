@@ -122,6 +122,8 @@ pub(crate) struct Replicator {
     transfer: Option<Version>,
     /// The leader's last index when the latest snapshot transfer started, or zero.
     last_log_at_transfer: LogIndex,
+    /// The number of snapshot transfers that have started since the peer was last caught up.
+    snapshots_since_caught_up: u32,
 }
 
 impl Replicator {
@@ -160,6 +162,7 @@ impl Replicator {
             lost_checkpoint: None,
             transfer: None,
             last_log_at_transfer: LogIndex::ZERO,
+            snapshots_since_caught_up: 0,
         }
     }
 
@@ -294,8 +297,16 @@ impl Replicator {
     }
 
     /// Compares the peer's position with `last`, the leader's last index.
-    pub(crate) fn update_progress(&mut self, last: LogIndex, now: MonoTime) {
+    pub(crate) fn update_progress(&mut self, last: LogIndex, timing: &Timing, now: MonoTime) {
         self.progress.update(self.position().unwrap_or_default(), Target { index: last, at: now });
+        let is_repaired =
+            self.state == ReplicatorState::Replicate && self.lost_checkpoint.is_none();
+        if self.snapshots_since_caught_up > 0
+            && is_repaired
+            && self.progress.is_caught_up(timing.election_timeout, now)
+        {
+            self.snapshots_since_caught_up = 0;
+        }
     }
 
     /// Returns why the peer is unhealthy, as far as the leader can observe that without the peer's
@@ -374,6 +385,11 @@ impl Replicator {
         self.next_index = last.next().max(self.matched.next());
         self.state = ReplicatorState::Installing(last);
         self.last_log_at_transfer = last_log;
+        self.snapshots_since_caught_up = self.snapshots_since_caught_up.saturating_add(1);
+    }
+
+    pub(crate) const fn snapshots_since_caught_up(&self) -> u32 {
+        self.snapshots_since_caught_up
     }
 
     pub(crate) const fn last_log_at_transfer(&self) -> LogIndex {

@@ -16,9 +16,9 @@ use crate::reason::Reason;
 /// The state of a node's saves, and of its *exports*: the snapshots that it streams.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SaveActivity {
-    /// The number of exports that hold a copy or a view of the state.
-    pub open_exports: usize,
-    /// The bytes that the furthest of them has written.
+    /// Whether an export is open whose receiver is a peer.
+    pub exports_to_peer: bool,
+    /// The bytes that the furthest export has written.
     pub exported_bytes: u64,
     /// For how long a save or an export has written nothing, if that is too long.
     pub stalled_for: Option<Duration>,

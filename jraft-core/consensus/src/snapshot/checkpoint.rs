@@ -35,7 +35,8 @@ pub(crate) struct Checkpoints {
     pub(crate) replay_until: LogId,
     /// The last entry that the database held at startup, if the log has it too. Otherwise zero.
     pub(crate) committed_at_start: LogIndex,
-    /// Whether the latest snapshot is a restored backup, which a checkpoint must replace.
+    /// Whether the latest snapshot has a copy of the database, so that a checkpoint must replace
+    /// it.
     pub(crate) is_due: bool,
     /// The size of the largest export so far. A peer that has imported it may still be catching up.
     pub(crate) max_export_bytes: u64,

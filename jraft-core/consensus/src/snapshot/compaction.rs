@@ -69,8 +69,8 @@ impl NodeState {
 
     /// Returns the limit for both the retention and the growth between two checkpoints. It lets the
     /// log release its space while the disk is almost full.
-    const fn max_log_bytes_for_space(&self) -> u64 {
-        if self.health.disk.is_low_on_space { LOW_SPACE_LOG_BYTES } else { u64::MAX }
+    fn max_log_bytes_for_space(&self) -> u64 {
+        if self.is_own_disk_low() { LOW_SPACE_LOG_BYTES } else { u64::MAX }
     }
 
     fn retention_limit(&self) -> RetentionLimit {
@@ -204,7 +204,7 @@ impl NodeState {
         let base = self.log.first().prev();
         let max_bytes = self.max_bytes_for_peer();
         let mut exceeding_peers = Vec::new();
-        for peer in leadership.responsive_peers(step.now) {
+        for peer in leadership.peers_with_retention(step.now) {
             let Some(index) = peer.retain_after(base) else { continue };
             // The log had the entries up to the start of a transfer anyway.
             let counted_after = index.max(peer.last_log_at_transfer());

@@ -114,9 +114,12 @@ impl NodeState {
         self.snapshots.last_completed_at = step.now;
         self.snapshots.no_save_before = step.now;
         let Some(job) = &mut self.snapshots.job else { return };
-        if !job.is_install() {
+        let Some(install) = &job.install else {
             self.complete_save(id, step);
             return;
+        };
+        if let Some(checkpoints) = &mut self.snapshots.checkpoints {
+            checkpoints.is_due = !install.is_imported;
         }
 
         let job_id = job.job_id;
@@ -222,9 +225,11 @@ impl NodeState {
 
         if let Some(reply) = self.admit_install_request(last, reply, step) {
             step.record(LogEvent::SnapshotFetching { last, from: request.server });
-            let install = Some(Install { last, term: self.term, reply });
+            let install = Some(Install { last, term: self.term, reply, is_imported: false });
             let job_id = self.snapshots.start_job(install, step.now);
-            let work = SnapshotWork::Fetch { last: request.last, uri: request.uri };
+            let has_own_database = self.has_own_database();
+            let work =
+                SnapshotWork::Fetch { last: request.last, uri: request.uri, has_own_database };
             step.push(Effect::Snapshot(job_id, work));
         }
     }

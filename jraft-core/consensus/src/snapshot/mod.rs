@@ -59,15 +59,16 @@
 //! snapshot without the application's files, which is written after the database has been fsynced.
 //! It takes the same path as any other saved snapshot, but is never sent.
 //!
-//! A peer gets the database itself, as a [`stream`]. The only full snapshot that such a node stores
-//! is the backup from which it was restored, and its first checkpoint replaces that.
+//! A peer gets the database itself, as a [`stream`]. Such a node stores a full snapshot only
+//! until it has loaded it: the backup from which it is restored, or a download during which it has
+//! kept its old database. The next checkpoint replaces that.
 
 pub mod activity;
 pub mod checkpoint;
 pub(crate) mod compaction;
 pub mod job;
 pub(crate) mod request;
-pub(crate) mod send;
+pub mod send;
 pub mod stream;
 
 use std::time::Duration;
@@ -236,6 +237,8 @@ pub(crate) struct Install {
     /// The term of the leader from which the snapshot is downloaded.
     pub(crate) term: Term,
     pub(crate) reply: ReplyTo,
+    /// Whether the database is imported while it arrives. Otherwise it is a file of the draft.
+    pub(crate) is_imported: bool,
 }
 
 impl Snapshots {

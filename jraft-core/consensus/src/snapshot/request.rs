@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use jraft_spi::{LogId, LogIndex};
+use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
 
 use super::{KeptSnapshot, SnapshotPurpose, SnapshotRequest};
 use crate::effect::{Effect, SnapshotResponder, SnapshotWork, Step};
@@ -41,6 +41,14 @@ impl NodeState {
         // A save can take long, so forget the callers that have stopped waiting for it.
         self.snapshots.requests.retain(|request| !request.responder.0.is_closed());
         self.snapshots.requests.push(SnapshotRequest { purpose, applied, responder });
+    }
+
+    /// Returns the ID of the last durable entry, with the configuration at that entry. A backup
+    /// that is taken without a quorum ends there.
+    pub fn last_durable_entry(&self) -> ConfigurationEntry {
+        let index = self.log.durable();
+        let id = LogId::new(index, self.log.term_at(index).unwrap_or_default());
+        ConfigurationEntry { id, ..ConfigurationEntry::clone(self.log.conf_at(index)) }
     }
 
     /// Keeps the latest snapshot as the backup and returns it, if it covers `applied`.

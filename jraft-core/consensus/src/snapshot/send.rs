@@ -1,10 +1,12 @@
 //! Sends a snapshot to a peer that needs compacted entries (`Replicator#installSnapshot` in
 //! SOFAJRaft).
 
+use std::time::Duration;
+
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{ApplyProgress, InstallSnapshotResponse, RaftResponse};
 use jraft_spi::rpc::RpcError;
-use jraft_spi::{LogId, LogIndex, RaftError, Status};
+use jraft_spi::{LogId, LogIndex, PeerId, RaftError, Status};
 
 use crate::effect::{Effect, RequestKind, SentRequest, SnapshotResponder, Step};
 use crate::ids::Version;
@@ -15,7 +17,12 @@ use crate::node_status::Role;
 use crate::reason::Reason;
 use crate::replication::replicator::Replicator;
 use crate::replication::responses::back_off;
+use crate::report::TransferKind;
 use crate::setup::Timing;
+
+/// How long the two ends of a transfer may be unable to reach each other. It then continues where
+/// it was. After a longer interruption, it starts again.
+pub const MAX_INTERRUPTION: Duration = Duration::from_secs(30);
 
 impl Leadership {
     /// Queues a transfer for each responsive peer that a snapshot up to `snapshot_index` would
@@ -58,15 +65,21 @@ impl Leadership {
         self.replicators.values().filter(move |peer| is_responsive(peer, timing, now))
     }
 
+    /// Returns the peers that keep the entries which they need.
+    pub(super) fn peers_with_retention(&self, now: MonoTime) -> impl Iterator<Item = &Replicator> {
+        let timing = &self.outbound.setup.timing;
+        self.replicators.values().filter(move |peer| has_retention(peer, timing, now))
+    }
+
     /// Called after the log was compacted up to `compacted_index`. Aborts a snapshot install if the
-    /// peer is unresponsive and the snapshot ends before that index. After such an install, the
-    /// peer would immediately need a second snapshot, so the leader sends it a newer snapshot
-    /// instead.
+    /// peer has been unresponsive for too long, and the snapshot ends before that index. After such
+    /// an install, the peer would immediately need a second snapshot, so the leader sends it a
+    /// newer snapshot instead.
     pub(super) fn abort_stale_installs(&mut self, compacted_index: LogIndex, now: MonoTime) {
         let new_version = self.next_replicator_version();
         for replicator in self.replicators.values_mut() {
             if replicator.is_installing_snapshot_older_than(compacted_index)
-                && !is_responsive(replicator, &self.outbound.setup.timing, now)
+                && !has_retention(replicator, &self.outbound.setup.timing, now)
             {
                 // The reset ends the transfer, whose request would otherwise be retried.
                 replicator.reset(new_version);
@@ -111,9 +124,17 @@ impl Leadership {
 }
 
 /// Returns whether the peer has responded within two election timeouts. Only such a peer is sent a
-/// snapshot, or has entries retained for it.
+/// snapshot.
 fn is_responsive(replicator: &Replicator, timing: &Timing, now: MonoTime) -> bool {
     now.since(replicator.contact.last_response()) < timing.election_timeout * 2
+}
+
+/// Returns whether entries are retained for the peer. One that is being repaired may be silent for
+/// longer than others, because it would have to receive the whole snapshot again.
+fn has_retention(replicator: &Replicator, timing: &Timing, now: MonoTime) -> bool {
+    let silence = now.since(replicator.contact.last_response());
+    is_responsive(replicator, timing, now)
+        || (replicator.snapshots_since_caught_up() > 0 && silence < MAX_INTERRUPTION)
 }
 
 impl NodeState {
@@ -197,6 +218,16 @@ impl NodeState {
         let RequestKind::Snapshot { version, .. } = sent.kind else { return false };
         let replicator = leadership.replicators.get(&sent.peer);
         sent.term == self.term && replicator.is_some_and(|peer| peer.has_transfer(version))
+    }
+
+    /// Returns why `peer` receives the transfer that has just started, and how many came before it.
+    pub fn transfer_kind_and_restarts(&self, peer: &PeerId) -> (TransferKind, u32) {
+        let replicator = self.leadership.as_ref().and_then(|leader| leader.replicators.get(peer));
+        let started = replicator.map_or(0, Replicator::snapshots_since_caught_up);
+        // A learner is added before it has any data.
+        let is_voter = self.conf.contains(peer);
+        let is_new = !is_voter && replicator.is_some_and(|peer| peer.matched() == LogIndex::ZERO);
+        (if is_new { TransferKind::Move } else { TransferKind::Repair }, started.saturating_sub(1))
     }
 
     pub(crate) fn on_snapshot_response(

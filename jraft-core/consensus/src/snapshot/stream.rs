@@ -1,7 +1,11 @@
-//! Repairs a member of a `StoredApp` without a second copy of the database on either disk.
+//! Repairs a member of a `StoredApp`, even if neither disk has room for a second database.
 //!
-//! The leader exports a view of its database into the network, and the peer imports it as it
-//! arrives. The install has the usual [stages](super#jobs):
+//! The leader exports a view of its database into the network. A peer that has a database, and room
+//! for both, stores the stream as an ordinary snapshot. Its old database then survives a transfer
+//! that fails, and may be the last copy by that time.
+//!
+//! Any other peer imports the stream as it arrives. That install has the usual
+//! [stages](super#jobs) too:
 //!
 //! 1. **Draft.** When the first bytes arrive, the peer *discards* its database, and imports the new
 //!    one, still without a position. The draft gets only the library's state.
@@ -20,7 +24,7 @@
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{LogId, RaftError, Status};
+use jraft_spi::{LogId, LogIndex, RaftError, Status};
 
 use super::job::SNAPSHOT_RETRY_DELAY;
 use crate::effect::{Effect, Step};
@@ -42,12 +46,21 @@ impl NodeState {
         last.index > self.committed() && !(self.has_database() && can_apply_log)
     }
 
+    /// Returns whether this node has a database with entries, from which it could continue.
+    pub(super) fn has_own_database(&self) -> bool {
+        let Some(checkpoints) = &self.snapshots.checkpoints else { return false };
+        let last_stored = checkpoints.replay_until.index.max(self.committed());
+        self.data.lost_database.is_none() && last_stored > LogIndex::ZERO
+    }
+
     /// Discards the database for the running install, unless that has become obsolete.
     pub(super) fn on_ready_to_import(&mut self, job_id: JobId, step: &mut Step) {
-        let install = self.snapshots.job.as_ref().and_then(|job| job.install.as_ref());
+        let install = self.snapshots.job.as_mut().and_then(|job| job.install.as_mut());
         let install = install.expect("only an install imports a database");
+        install.is_imported = true;
         let follows_sender = self.role == Role::Follower && install.term == self.term;
-        if follows_sender && self.needs_snapshot_at(install.last) {
+        let last = install.last;
+        if follows_sender && self.needs_snapshot_at(last) {
             self.data.lost_database = Some(LostDatabase::Importing);
             step.push(Effect::ImportDatabase(job_id));
         } else {

@@ -177,7 +177,7 @@ fn leader_that_is_low_on_space_transfers() {
     group.elect(0);
     group.run_heartbeat_round(0);
     group.step(0, |state, step| {
-        state.on_low_space(true, step);
+        state.on_low_space(crate::event::DiskUser::Database, true, step);
         state.hand_over_if_due(step);
     });
     assert!(group.state(0).leadership.as_ref().unwrap().transfer.is_some());

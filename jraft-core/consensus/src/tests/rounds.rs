@@ -379,7 +379,7 @@ fn leader_that_is_low_on_space_completes_its_round_before_a_transfer() {
     let round = start_of_round(&mut group);
     let role_after_check = |group: &mut Group| {
         group.act(0, |state, step| {
-            state.on_low_space(/* is_low */ true, step);
+            state.on_low_space(crate::event::DiskUser::Database, /* is_low */ true, step);
             state.hand_over_if_due(step);
         });
         group.settle();

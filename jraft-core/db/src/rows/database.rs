@@ -11,7 +11,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::backend::FileAccess;
 use super::buffer::{Buffer, Buffers};
-use super::file::FileView;
+use super::file::{FileView, GroupSizes};
 use super::interrupt::Reads;
 use super::pacing::Backlog;
 
@@ -32,6 +32,8 @@ pub(super) struct Database {
     pub(super) progress: Condvar,
     pub(super) access: Arc<FileAccess>,
     pub(super) reads: Mutex<Reads>,
+    /// As of the last flush.
+    pub(super) group_sizes: Mutex<GroupSizes>,
 }
 
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! The redb file: one table with the rows of all groups.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io;
 use std::ops::Range;
@@ -9,18 +9,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use jraft_core::internal::private_file;
 use redb::{CompactionMode, ReadableDatabase, ReadableTable, TableDefinition};
 
+use super::DATA;
 use super::backend::{Backend, FileAccess};
 use super::buffer::Buffer;
 
 type Slice = &'static [u8];
 /// A key and its value.
 pub(super) type Row = (Bytes, Bytes);
+/// The space that the rows of each group take in full pages, by the name of the group.
+pub(super) type GroupSizes = BTreeMap<Vec<u8>, u64>;
 
 const ROWS: TableDefinition<Slice, Slice> = TableDefinition::new("rows.v1");
 /// The live, peak and spare bytes. redb can count its pages only by reading them all.
 const SIZES: TableDefinition<(), (u64, u64, u64)> = TableDefinition::new("sizes");
+const GROUP_SIZES: TableDefinition<Slice, u64> = TableDefinition::new("group sizes");
+/// The size of a page of redb, and of its header.
+const PAGE_BYTES: u64 = 4096;
+const PAGE_HEADER_BYTES: u64 = 4;
 /// The space that a row takes in a page besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 8;
 /// The limits of a [`Batch`]. Its last row may exceed the size.
@@ -28,7 +36,7 @@ pub(super) const MAX_BATCH_ROWS: usize = 256;
 const MAX_BATCH_BYTES: usize = 64 << 10;
 
 pub(super) fn open_or_create(path: &Path) -> io::Result<Arc<File>> {
-    File::options().read(true).write(true).create(true).truncate(false).open(path).map(Arc::new)
+    private_file().create(true).truncate(false).open(path).map(Arc::new)
 }
 
 pub(super) struct RowFile {
@@ -41,6 +49,7 @@ pub(super) struct RowFile {
     /// A low estimate of the growth of the file that its rows do not explain. A write replaces
     /// pages, and can reuse the old ones only later, once no view needs them.
     pub(super) spare_bytes: u64,
+    pub(super) group_sizes: GroupSizes,
 }
 
 impl RowFile {
@@ -58,7 +67,9 @@ impl RowFile {
                 table => table?.get(())?.map(|sizes| sizes.value()),
             };
             let (live_bytes, peak_bytes, spare_bytes) = sizes.unwrap_or_default();
-            Ok(Self { redb: Arc::new(redb), access, live_bytes, peak_bytes, spare_bytes })
+            let group_sizes = read_group_sizes(&redb)?;
+            let redb = Arc::new(redb);
+            Ok(Self { redb, access, live_bytes, peak_bytes, spare_bytes, group_sizes })
         })
     }
 
@@ -74,12 +85,24 @@ impl RowFile {
             // Opening after a crash then need not read the whole file.
             transaction.set_quick_repair(true);
             let mut table = transaction.open_table(ROWS)?;
+            let mut change = SizeChange::default();
             for buffer in changes {
-                let SizeChange { added, removed } =
-                    apply(&mut table, buffer, &self.access.flushed_rows)?;
-                self.live_bytes = (self.live_bytes + added).saturating_sub(removed);
+                apply(&mut table, buffer, &mut change, &self.access.flushed_rows)?;
             }
             drop(table);
+            let mut table = transaction.open_table(GROUP_SIZES)?;
+            for (group, difference) in change.by_group {
+                let old = self.group_sizes.remove(&group).unwrap_or_default();
+                let new = old.saturating_add_signed(difference);
+                if new == 0 {
+                    table.remove(&group[..])?;
+                } else {
+                    table.insert(&group[..], new)?;
+                    self.group_sizes.insert(group, new);
+                }
+            }
+            drop(table);
+            self.live_bytes = self.live_bytes.saturating_add_signed(change.live_bytes);
             self.peak_bytes = self.peak_bytes.max(self.live_bytes);
             let sizes = (self.live_bytes, self.peak_bytes, self.spare_bytes);
             transaction.open_table(SIZES)?.insert((), sizes)?;
@@ -101,22 +124,65 @@ impl RowFile {
     }
 }
 
-/// The bytes that a write has added to the file and removed from it.
+fn read_group_sizes(redb: &redb::Database) -> Result<GroupSizes, redb::Error> {
+    let table = match redb.begin_read()?.open_table(GROUP_SIZES) {
+        Err(redb::TableError::TableDoesNotExist(_)) => return Ok(GroupSizes::new()),
+        table => table?,
+    };
+    let mut sizes = GroupSizes::new();
+    for row in table.iter()? {
+        let (group, bytes) = row?;
+        sizes.insert(group.value().to_vec(), bytes.value());
+    }
+    Ok(sizes)
+}
+
+/// By how many bytes a write changes the size of all rows, and the [`GroupSizes`].
+#[derive(Default)]
 struct SizeChange {
-    added: u64,
-    removed: u64,
+    live_bytes: i64,
+    by_group: BTreeMap<Vec<u8>, i64>,
+}
+
+impl SizeChange {
+    /// Records that the row `key` is replaced. A value is `None` if the row does not exist.
+    fn record(&mut self, key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) {
+        let size = |value: &[u8]| (ROW_OVERHEAD_BYTES + key.len() + value.len()) as u64;
+        let old = old.map(size);
+        let new = new.map(size);
+        if old == new {
+            return;
+        }
+        self.live_bytes += new.unwrap_or(0).cast_signed() - old.unwrap_or(0).cast_signed();
+
+        let in_pages = |size: Option<u64>| size.map_or(0, share_of_pages).cast_signed();
+        let difference = in_pages(new) - in_pages(old);
+        let group = key.split(|byte| *byte <= DATA).next().unwrap_or_default();
+        match self.by_group.get_mut(group) {
+            Some(sum) => *sum += difference,
+            None => drop(self.by_group.insert(group.to_vec(), difference)),
+        }
+    }
+}
+
+/// Returns the space that a row takes among others of its size, in pages that are as full as an
+/// import leaves them. A larger row gets a page of its own, whose size is a power of two.
+const fn share_of_pages(row_bytes: u64) -> u64 {
+    match (PAGE_BYTES - PAGE_HEADER_BYTES) / row_bytes {
+        0 => (PAGE_HEADER_BYTES + row_bytes).next_power_of_two(),
+        rows_per_page => PAGE_BYTES.div_ceil(rows_per_page),
+    }
 }
 
 fn apply(
     table: &mut redb::Table<'_, Slice, Slice>,
     changes: &Buffer,
+    size_change: &mut SizeChange,
     flushed_rows: &AtomicU64,
-) -> redb::Result<SizeChange> {
-    let mut added = 0;
-    let mut removed = 0;
+) -> redb::Result<()> {
     for (start, end) in &changes.cleared {
         table.retain_in(&start[..]..&end[..], |key, value| {
-            removed += row_size(key, value);
+            size_change.record(key, Some(value), /* new */ None);
             false
         })?;
     }
@@ -125,15 +191,10 @@ fn apply(
             Some(value) => table.insert(&key[..], &value[..])?,
             None => table.remove(&key[..])?,
         };
-        removed += old.map_or(0, |old| row_size(key, old.value()));
-        added += value.as_ref().map_or(0, |value| row_size(key, value));
+        size_change.record(key, old.as_ref().map(|old| old.value()), value.as_deref());
         flushed_rows.fetch_add(1, Ordering::Relaxed);
     }
-    Ok(SizeChange { added, removed })
-}
-
-const fn row_size(key: &[u8], value: &[u8]) -> u64 {
-    (ROW_OVERHEAD_BYTES + key.len() + value.len()) as u64
+    Ok(())
 }
 
 fn with_redb<T>(f: impl FnOnce() -> Result<T, redb::Error>) -> io::Result<T> {

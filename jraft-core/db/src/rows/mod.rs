@@ -220,6 +220,11 @@ impl Store for Rows {
         self.delete_destroyed_groups()
     }
 
+    fn size(&self) -> Option<u64> {
+        let sizes = self.database().group_sizes.lock();
+        Some(sizes.get(self.location.group().as_str().as_bytes()).copied().unwrap_or_default())
+    }
+
     fn start_read(view: &View) -> Interrupt {
         view.start_read()
     }

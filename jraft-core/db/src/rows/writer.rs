@@ -200,6 +200,7 @@ impl Writer {
 
     /// Shows the current contents of the file to new views.
     fn publish(&mut self) -> io::Result<()> {
+        self.database.group_sizes.lock().clone_from(&self.file.group_sizes);
         let view = self.file.view()?;
         let mut state = self.database.state.lock();
         // These two are dropped after the lock is released, because that can take long.

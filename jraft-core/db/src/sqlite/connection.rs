@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::GroupId;
+use jraft_core::internal::private_file;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, Result};
 
@@ -43,6 +44,9 @@ impl Connector {
 
     /// Creates the file if it is missing. Does not change an existing one.
     pub(super) fn writable(&self) -> Result<Connection> {
+        // SQLite would let everyone read a new file, and gives its mode to the write-ahead log. If
+        // this fails, the file exists, or SQLite reports the error.
+        drop(private_file().create_new(true).open(&self.path));
         let db = self.open(OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE)?;
         // This statement writes, so it would keep a member on a full disk from starting.
         if self.path.metadata().is_ok_and(|file| file.len() == 0) {

@@ -24,7 +24,7 @@ pub(super) const WAL_FILE: &str = "state.sqlite-wal";
 pub(super) const WAL_INDEX_FILE: &str = "state.sqlite-shm";
 
 /// A write-ahead log above this size is truncated. SQLite itself checkpoints at 4 MiB.
-const MAX_WAL_BYTES: u64 = 8 << 20;
+pub(super) const MAX_WAL_BYTES: u64 = 8 << 20;
 /// Reads may let that log grow to this size, or to that of the database, unless space is low.
 const MAX_WAL_BYTES_FOR_READS: u64 = 4 * MAX_WAL_BYTES;
 /// The sizes of the headers in that log: <https://sqlite.org/fileformat.html#wal_file_format>.
@@ -274,6 +274,10 @@ impl Database {
     fn truncate_large_wal(&self, is_low_on_space: bool) -> io::Result<bool> {
         let bytes = self.wal.metadata()?.len();
         let waited_at_bytes = self.waited_at_bytes.load(Ordering::Relaxed);
+        if bytes > MAX_WAL_BYTES && self.readers.has_open_export() {
+            // Neither a wait nor an interruption of the reads would let the log be reused.
+            return Ok(false);
+        }
         let must_wait = bytes > MAX_WAL_BYTES_FOR_READS.max(2 * waited_at_bytes);
         let timeout = if must_wait { MAX_WAIT_FOR_READS } else { BUSY_TIMEOUT };
         if bytes <= MAX_WAL_BYTES || self.truncate_wal(timeout)? {

@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
+use jraft_core::internal::private_file;
 use jraft_core::store::Backup;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension};
@@ -264,7 +265,7 @@ fn create_file(backup: &Path, file: &Path, options: &FileOptions) -> io::Result<
     let backup = Backup::open(backup)?;
 
     let partial = with_suffix(file, PARTIAL_SUFFIX);
-    let handle = File::create_new(&partial).map_err(|error| {
+    let handle = private_file().create_new(true).open(&partial).map_err(|error| {
         io::Error::new(error.kind(), format!("cannot create {}: {error}", partial.display()))
     })?;
     let result = import_backup(&backup, &partial, options)

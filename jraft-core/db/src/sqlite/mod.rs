@@ -183,7 +183,7 @@ pub use rusqlite;
 
 use self::connection::Connector;
 pub(crate) use self::database::DATABASE_FILE;
-use self::database::{Database, WAL_FILE, WAL_INDEX_FILE};
+use self::database::{Database, MAX_WAL_BYTES, WAL_FILE, WAL_INDEX_FILE};
 use self::errors::{io_error, retry_if_transient};
 pub use self::files::{FileOptions, backup_to_file, file_to_backup};
 pub use self::query::Query;
@@ -362,6 +362,14 @@ impl Store for Sqlite {
 
     fn verify(view: &View) -> io::Result<()> {
         view.verify()
+    }
+
+    fn size(&self) -> Option<u64> {
+        let size_of = |name| {
+            self.connector.path().with_file_name(name).metadata().map_or(0, |file| file.len())
+        };
+        // The log is larger only while a view is open.
+        Some(size_of(DATABASE_FILE) + size_of(IMPORT_FILE) + size_of(WAL_FILE).min(MAX_WAL_BYTES))
     }
 
     fn engine(&self) -> Option<String> {

@@ -45,8 +45,16 @@ struct Reader {
 #[derive(Debug, Default)]
 struct Read {
     is_interrupted: AtomicBool,
+    /// Whether the application reads the view. Otherwise it is that of an export.
+    is_interruptible: AtomicBool,
     /// Whether an earlier round of maintenance has found the read running.
     is_old: AtomicBool,
+}
+
+impl Read {
+    fn is_interruptible(&self) -> bool {
+        self.is_interruptible.load(Ordering::Relaxed)
+    }
 }
 
 #[allow(clippy::missing_errors_doc, reason = "the errors are those of rusqlite")]
@@ -71,11 +79,7 @@ impl View {
 impl View {
     /// Makes this view interruptible, which that of an export is not.
     pub(super) fn start_read(&self) -> Interrupt {
-        if let Some(readers) = self.readers.upgrade() {
-            let mut reads = readers.reads.lock();
-            reads.retain(|read| read.strong_count() > 0);
-            reads.push(Arc::downgrade(&self.read));
-        }
+        self.read.is_interruptible.store(true, Ordering::Relaxed);
         let read = Arc::clone(&self.read);
         Box::new(move || read.is_interrupted.store(true, Ordering::Relaxed))
     }
@@ -122,7 +126,7 @@ pub(super) struct Readers {
     connector: Connector,
     pub(super) integrity: Integrity,
     idle: Mutex<Vec<Reader>>,
-    /// The reads of the application, which the library limits in number.
+    /// The open views, which the library limits in number.
     reads: Mutex<Vec<Weak<Read>>>,
     /// The first corruption that a view has found.
     corruption: OnceLock<String>,
@@ -144,6 +148,10 @@ impl Readers {
         let read = Arc::new(Read::default());
         let reader = self.begin(Arc::clone(&read)).map_err(io_error);
         let reader = reader.inspect_err(|error| self.remember_corruption(error))?;
+        let mut reads = self.reads.lock();
+        reads.retain(|read| read.strong_count() > 0);
+        reads.push(Arc::downgrade(&read));
+        drop(reads);
         Ok(View { reader: Some(reader), read, readers: Arc::downgrade(self) })
     }
 
@@ -155,12 +163,17 @@ impl Readers {
         }
     }
 
+    pub(super) fn has_open_export(&self) -> bool {
+        let reads = self.reads.lock();
+        reads.iter().filter_map(Weak::upgrade).any(|read| !read.is_interruptible())
+    }
+
     /// Interrupts the reads that were already running at the previous call. Returns whether one
     /// is still running although it had been interrupted before.
     pub(super) fn interrupt_old_reads(&self) -> bool {
         let reads = self.reads.lock();
         let mut is_any_stuck = false;
-        for read in reads.iter().filter_map(Weak::upgrade) {
+        for read in reads.iter().filter_map(Weak::upgrade).filter(|read| read.is_interruptible()) {
             if read.is_old.swap(true, Ordering::Relaxed) {
                 is_any_stuck |= read.is_interrupted.swap(true, Ordering::Relaxed);
             }

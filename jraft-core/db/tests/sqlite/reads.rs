@@ -65,7 +65,7 @@ fn interrupt_ends_running_and_later_queries_of_only_its_view() {
 }
 
 #[test]
-fn read_that_keeps_log_large_is_interrupted_but_export_is_not() {
+fn read_that_keeps_log_large_is_interrupted_unless_export_does_too() {
     let member = Member::with_schema("CREATE TABLE t(a)");
     let export = member.store.view().unwrap();
     let old_read = member.store.view().unwrap();
@@ -76,15 +76,20 @@ fn read_that_keeps_log_large_is_interrupted_but_export_is_not() {
 
     member.execute("INSERT INTO t VALUES(zeroblob(34000000))").unwrap();
     member.store.maintain().unwrap();
+    member.store.maintain().unwrap();
+    assert!(is_usable(&old_read) && is_usable(&export));
+
+    drop(export);
+    member.store.maintain().unwrap();
     let new_read = member.store.view().unwrap();
     drop(Sqlite::start_read(&new_read));
     member.store.maintain().unwrap();
-    assert_eq!([&old_read, &new_read, &export].map(is_usable), [false, true, true]);
+    assert_eq!([&old_read, &new_read].map(is_usable), [false, true]);
     assert!(member.store.problems().is_empty());
     member.store.maintain().unwrap();
     assert_contains(member.store.problems().concat(), "its closure has not returned");
 
-    drop([old_read, new_read, export]);
+    drop([old_read, new_read]);
     member.store.maintain().unwrap();
     assert!(member.store.problems().is_empty());
     assert!(member.wal_bytes() < 1 << 20);

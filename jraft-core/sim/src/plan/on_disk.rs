@@ -2,7 +2,7 @@
 //!
 //! The argument of `chance` is a probability per mille, and event times are in microseconds.
 
-use super::options::{QUEUE_THRESHOLD, ROUND_THRESHOLDS};
+use super::options::{QUEUE_THRESHOLD, ROOM_THRESHOLD, ROUND_THRESHOLDS};
 use super::snapshots::add_snapshots;
 use super::steps::{add_with_restart, random_data_loss_time, random_fault_time};
 use super::{Action, Callback, CrashMode, Event, Plan};
@@ -53,6 +53,10 @@ pub fn move_state_to_disk(plan: &mut Plan) {
     let rng = &mut SimRng::new(plan.seed, "rounds");
     limit_rounds(plan, rng);
     add_round_faults(plan, rng);
+    if rng.chance(500) {
+        let (name, values) = ROOM_THRESHOLD;
+        plan.thresholds.push((name.to_owned(), rng.choose(values)));
+    }
     plan.events.sort_by_key(|event| event.at);
 }
 

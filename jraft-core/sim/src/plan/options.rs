@@ -46,9 +46,13 @@ pub(super) const ROUND_THRESHOLDS: [(&str, &[u64]); 3] = [
 /// The threshold that limits the queue of such a leader.
 pub(super) const QUEUE_THRESHOLD: (&str, &[u64]) = ("queued_proposal_bytes", &[1_000, 20_000]);
 
+/// If this is set, a member keeps its old database until it has downloaded the leader's.
+pub(super) const ROOM_THRESHOLD: (&str, &[u64]) = ("room_for_old_database", &[1]);
+
 /// Returns the names of all thresholds that a plan can replace.
 pub fn threshold_names() -> Vec<&'static str> {
-    let thresholds = THRESHOLDS.into_iter().chain(ROUND_THRESHOLDS).chain([QUEUE_THRESHOLD]);
+    let thresholds =
+        THRESHOLDS.into_iter().chain(ROUND_THRESHOLDS).chain([QUEUE_THRESHOLD, ROOM_THRESHOLD]);
     thresholds.map(|(name, _)| name).collect()
 }
 

@@ -311,6 +311,9 @@ pub struct LogUsage {
     pub live_bytes: u64,
     /// The size in bytes of the engine's files, including preallocated space.
     pub disk_bytes: u64,
+    /// Whether appends will soon fail with [`StorageError::Full`]. A leader then stops accepting
+    /// commands, so that the rest is left for votes and for the first entry of a new leader.
+    pub is_low_on_space: bool,
 }
 
 /// The writer for one group's log and metadata. Operations must take effect in call order.

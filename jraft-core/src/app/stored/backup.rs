@@ -57,7 +57,7 @@ impl Backup {
         // Without a history ID, a restore derives one from the checksums. Members that were given
         // different data then reject each other.
         let last = last_entry_without_members(id);
-        std::fs::create_dir(dir).map_err(|error| {
+        backup_dir::private_dir().create(dir).map_err(|error| {
             io::Error::new(error.kind(), format!("cannot create {}: {error}", dir.display()))
         })?;
         let write_files = || {

@@ -131,6 +131,11 @@ impl<A: StoredApp> StoredDatabase<A> {
         }
     }
 
+    pub(super) fn size(&self) -> impl Fn() -> Option<u64> + use<A> {
+        let store = Arc::clone(&self.weak_store);
+        move || store.get()?.upgrade()?.size()
+    }
+
     /// Returns a function that copies the problems of the store into the status.
     fn problem_reporter(&self) -> impl Fn() + use<A> {
         let store = Arc::clone(&self.weak_store);

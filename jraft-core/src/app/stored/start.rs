@@ -6,7 +6,7 @@ use super::database::StoredDatabase;
 use super::{Store, Stored, StoredApp, StoredHandle, sql};
 use crate::app::AppHandle;
 use crate::app::start::app_info;
-use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
+use crate::service::{MonitoredStore, RaftGroupBuilder, RaftGroupService, StartError};
 
 impl RaftGroupBuilder {
     /// Starts a node that replicates the database of `app`. The returned service provides a
@@ -28,12 +28,15 @@ impl RaftGroupBuilder {
         let database = StoredDatabase::at(app, location.clone());
         let node = Arc::clone(&database.node);
         let reader = database.reader();
-        let maintain = database.maintenance();
+        let store = MonitoredStore {
+            maintain: Box::new(database.maintenance()),
+            size: Box::new(database.size()),
+        };
         let monitored = location.clone();
 
         let builder = self.on_open(move |opened| {
             let node = node.get_or_init(|| opened.clone());
-            monitored.monitor(node, Arc::new(maintain));
+            monitored.monitor(node, store);
         });
         let builder = builder.on_destroy(move || {
             location.destroy().and_then(|()| A::Store::on_destroyed(&location))

@@ -33,9 +33,9 @@ const NO_SQL: &str = "the store of this group does not support SQL";
 /// # Concurrency
 /// All methods may block. The library calls them one at a time, though from varying threads, and
 /// while a transaction is open, calls only those that take it. There are two exceptions:
-/// [`sync`](Self::sync) and [`problems`](Self::problems) run concurrently with the others, and
-/// views are read, exported and dropped at any time. A view may outlive its store. Its reads may
-/// then fail, but it must not keep the store from being reopened.
+/// [`sync`](Self::sync), [`size`](Self::size) and [`problems`](Self::problems) run concurrently
+/// with the others, and views are read, exported and dropped at any time. A view may outlive its
+/// store. Its reads may then fail, but it must not keep the store from being reopened.
 ///
 /// # Full disks and passing errors
 /// If a call has had no effect and can be repeated, return [`io::ErrorKind::StorageFull`] for a
@@ -200,6 +200,15 @@ pub trait Store: Send + Sync + 'static {
         Self: Sized,
     {
         Ok(())
+    }
+
+    /// Estimates the disk space, in bytes, that a copy of the data takes on another member.
+    ///
+    /// The library uses this to decide whether a transfer fits, and to show its progress. During an
+    /// import, it includes what has been imported so far. This must not wait for other calls. The
+    /// default, `None`, stands for the size of all files in [`Location::dir`].
+    fn size(&self) -> Option<u64> {
+        None
     }
 
     /// Returns the name and version of the database library, for the status. Default: `None`.

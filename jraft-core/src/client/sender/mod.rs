@@ -231,7 +231,12 @@ impl Sender {
     }
 
     /// Runs until all handles are dropped. No caller can be waiting by then.
-    pub(super) async fn run(mut self, mut receivers: [mpsc::Receiver<PendingCall>; 2]) {
+    /// Each message in `cutoffs` is a time by which the pending calls must end.
+    pub(super) async fn run(
+        mut self,
+        mut receivers: [mpsc::Receiver<PendingCall>; 2],
+        mut cutoffs: mpsc::Receiver<MonoTime>,
+    ) {
         let mut received = Vec::new();
         poll_fn(|context| {
             self.poll_events(context);
@@ -248,6 +253,9 @@ impl Sender {
                     }
                 }
                 self.waiting[category].extend(received.drain(..));
+            }
+            while let Poll::Ready(Some(deadline)) = cutoffs.poll_recv(context) {
+                self.limit_deadlines(deadline);
             }
 
             self.step();
@@ -288,6 +296,14 @@ impl Sender {
         let next_request_at = self.send_due_requests(now);
         if let Some(wake_at) = next_deadline.into_iter().chain(next_request_at).min() {
             self.timer.wake_by(wake_at, &*self.env.clock);
+        }
+    }
+
+    /// Makes all pending calls time out by `deadline`. They stay in the order of their deadlines.
+    fn limit_deadlines(&mut self, deadline: MonoTime) {
+        let in_flight = self.attempts.values_mut().flat_map(|attempt| &mut attempt.calls);
+        for call in self.waiting.iter_mut().flatten().chain(&mut self.expiring).chain(in_flight) {
+            call.deadline = call.deadline.min(deadline);
         }
     }
 

@@ -5,7 +5,7 @@ use jraft_spi::GroupId;
 use maud::{Markup, html};
 
 use super::page::{app_versions, document, format_count, summary};
-use crate::admin::health::{InventoryHealth, ProcessHealth, SharedProblem};
+use crate::admin::health::{GroupHealth, InventoryHealth, ProcessHealth, SharedProblem};
 
 /// The maximum number of groups in the page and in the JSON.
 pub(super) const MAX_LISTED_GROUPS: usize = 50;
@@ -37,6 +37,7 @@ pub(super) fn render(overall: &InventoryHealth, search: &str, auto_refresh: bool
             } }
         }
         (process_table(&overall.processes))
+        section #transfers { (GroupHealth::transfer_table(&overall.groups)) }
         (group_table(overall, search))
     };
     document(&overall.summary, form, body, auto_refresh)

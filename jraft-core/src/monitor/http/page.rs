@@ -38,6 +38,7 @@ pub(super) fn render(
         (summary(group.verdict, &group.summary))
         (app_versions(group.app_versions))
         (member_table(&group.members))
+        section #transfers { (GroupHealth::transfer_table(std::slice::from_ref(group))) }
         (load_cards(&group.load, history))
         @if !diagnoses.is_empty() {
             h2 { "Leader changes" }

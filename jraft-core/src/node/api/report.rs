@@ -31,6 +31,7 @@ impl Node {
         node.with_state(|state| state.add_to_report(now, applied, &mut report));
         report.leader_age_ms = in_millis(now.since(node.view.leader_since()));
         node.metrics.add_to_report(&mut report);
+        report.transfers = node.storage.transfers.report(now);
         if let Some(app_status) = node.app_status.get() {
             app_status.add_to_report(&mut report, node.current_fsm_call(), now);
         }
@@ -50,6 +51,13 @@ impl Node {
         let changed = node.options.rows().into_iter().filter(|row| row.value != row.default);
         metrics.options = changed.map(|row| (row.name.to_owned(), row.value)).collect();
         metrics
+    }
+
+    /// Estimates the disk space that the state and the log of this node take. Returns `None` until
+    /// its database has been measured.
+    pub(crate) fn stored_bytes(&self) -> Option<u64> {
+        let state_bytes = self.inner().storage.snapshots.as_ref()?.state_bytes()?;
+        Some(state_bytes + self.inner().with_state(|state| state.log_disk_bytes()))
     }
 
     /// Returns the metrics without the options and those of the log, which groups can share.

@@ -1,22 +1,25 @@
 //! Captures the state of a node for a stream: to a peer, or as its part of a backup.
 
 use std::io::Write;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jraft_consensus::admission::Input;
 use jraft_consensus::effect::{Responder, SnapshotResponder};
-use jraft_spi::env::BoxFuture;
+use jraft_spi::env::{BoxFuture, ready};
 use jraft_spi::snapshot::SnapshotFiles;
-use jraft_spi::{LogIndex, RaftError, Status, Term};
+use jraft_spi::{ConfigurationEntry, LogIndex, RaftError, Status, Term};
 use tokio::sync::oneshot;
 
 use super::served::ServedSnapshot;
 use crate::node::{Node, NodeImpl};
-use crate::state_machine::SaveSnapshot;
+use crate::state_machine::log_file::{self, LOG_FILE};
+use crate::state_machine::{ApplyError, SaveSnapshot, SnapshotWriter};
+use crate::sync::Mutex;
 use crate::worker::fsm::queue::FsmCommand;
 use crate::worker::fsm::shutdown_status;
-use crate::worker::snapshot::export::{Capture, Export};
+use crate::worker::snapshot::export::{Capture, Export, Recipient};
+use crate::worker::snapshot::spill::Spill;
 
 /// How long a backup waits for one call of the state machine, such as the encoding of an `App`.
 const MAX_CAPTURE_WAIT: Duration = Duration::from_secs(300);
@@ -32,26 +35,68 @@ impl NodeImpl {
         Box::pin(async { receiver.await.map_err(|_| shutdown_status())? })
     }
 
-    pub(super) fn export(&self, capture: PendingCapture) -> Result<Arc<Export>, Status> {
+    pub(super) fn export_to_peer(&self, capture: Capture) -> Result<Arc<Export>, Status> {
+        self.export(ready(Ok(capture)), Recipient::Peer, &Spills::default())
+    }
+
+    fn export(
+        &self,
+        capture: PendingCapture,
+        recipient: Recipient,
+        spills: &Spills,
+    ) -> Result<Arc<Export>, Status> {
         let worker = self.storage.snapshots.as_ref().ok_or_else(|| {
             Status::new(RaftError::EINVAL, format!("{} does not support snapshots", self.id))
         })?;
-        Ok(worker.export(capture, &self.env, &self.storage.log, &self.inbox))
+        let spill = worker.database_disk.get().map(|disk| {
+            let mut spills = spills.0.lock();
+            let shared = spills.iter().filter_map(Weak::upgrade).find(|spill| spill.is_on(disk));
+            shared.unwrap_or_else(|| {
+                let spill = Spill::new(&self.env, disk);
+                spills.push(Arc::downgrade(&spill));
+                spill
+            })
+        });
+        Ok(worker.export(capture, recipient, spill, &self.env, &self.storage.log, &self.inbox))
+    }
+
+    /// Writes the commands from the entry after `state_index` through `last` into a snapshot.
+    fn write_log_file(
+        &self,
+        state_index: LogIndex,
+        last: &ConfigurationEntry,
+        writer: &mut SnapshotWriter<'_>,
+    ) -> Result<(), ApplyError> {
+        let mut output = writer.create(LOG_FILE)?;
+        log_file::write_state_index(&mut output, state_index)?;
+        let reader = &*self.storage.reader;
+        for entries in log_file::read_commands(reader, state_index.next(), last.id.index) {
+            entries?.iter().try_for_each(|entry| log_file::write_entry(&mut output, entry))?;
+        }
+        // The entries are not known to be committed, so a leader may have replaced them.
+        if self.with_state(|state| state.last_durable_entry().id) != last.id {
+            return Err("its log has changed during the backup".into());
+        }
+        Ok(())
     }
 }
+
+/// The spill files of one transfer: one for each disk from which it exports a database.
+#[derive(Default)]
+pub(crate) struct Spills(Mutex<Vec<Weak<Spill>>>);
 
 /// Returns the files of a backup of `node` at its applied index, without asking a leader.
 ///
 /// # Errors
 /// Fails if the node has stopped or is catching up, or if the state machine fails to export.
 #[cfg(feature = "sim")]
-pub async fn copy_state(node: &Node) -> Result<Arc<dyn SnapshotFiles>, crate::ApplyError> {
+pub async fn copy_state(node: &Node) -> Result<Arc<dyn SnapshotFiles>, ApplyError> {
     use jraft_spi::snapshot::{SnapshotStorage, SnapshotTable};
 
     let Capture { last, save } = node.inner().capture(LogIndex(1)).await?;
     let mut storage = crate::memory::MemorySnapshotStorage::new();
     let mut draft = storage.create()?;
-    let mut writer = crate::state_machine::SnapshotWriter::new(&mut *draft, &|_| Ok(()));
+    let mut writer = SnapshotWriter::new(&mut *draft, &|_| Ok(()));
     save.run(&mut writer)?;
     let files = writer.finish()?;
     draft.seal(&SnapshotTable { last, files, group: None })?;
@@ -82,12 +127,13 @@ impl Node {
         &self,
         backup_id: u64,
         time: Duration,
+        spills: &Spills,
     ) -> Result<(Term, Arc<Export>), Status> {
         let node = self.inner();
         let (sender, receiver) = oneshot::channel();
         node.inbox.send(Input::Hold(backup_id, time, SnapshotResponder(sender)));
         let last = receiver.await.map_err(|_| shutdown_status())??;
-        Ok((last.term, node.export(node.capture(last.index))?))
+        Ok((last.term, node.export(node.capture(last.index), Recipient::Backup, spills)?))
     }
 
     /// Releases the hold at once. The future fails if it had already ended.
@@ -103,11 +149,41 @@ impl Node {
     /// Saves a snapshot that has all acknowledged writes, and exports its files. This is for a
     /// `StateMachine`, which may need a directory to write into.
     pub(crate) fn save_and_export(&self) -> Result<Arc<Export>, Status> {
-        self.inner().export(Box::pin(self.clone().capture_saved_files()))
+        let node = self.clone();
+        let capture = async move {
+            node.read(|| ()).await.map_err(|error| error.status().clone())?;
+            node.capture_saved_files().await
+        };
+        self.inner().export(Box::pin(capture), Recipient::Backup, &Spills::default())
     }
 
-    async fn capture_saved_files(self) -> Result<Capture, Status> {
-        self.read(|| ()).await.map_err(|error| error.status().clone())?;
+    /// Exports the state and the rest of the log as this node has them, which needs no quorum.
+    pub(crate) fn export_own_copy(&self, spills: &Spills) -> Result<Arc<Export>, Status> {
+        self.inner().export(Box::pin(self.clone().capture_with_log()), Recipient::Backup, spills)
+    }
+
+    async fn capture_with_log(self) -> Result<Capture, Status> {
+        let state = if self.is_typed_application() {
+            self.inner().capture(LogIndex::ZERO).await?
+        } else if self.status().applied == LogIndex::ZERO {
+            Capture { last: ConfigurationEntry::default(), save: SaveSnapshot::new(|_| Ok(())) }
+        } else {
+            self.capture_saved_files().await?
+        };
+        let state_index = state.last.id.index;
+        let last = self.inner().with_state(|state| state.last_durable_entry());
+        if last.id.index <= state_index {
+            return Ok(state);
+        }
+        let end = last.clone();
+        let save = SaveSnapshot::new(move |writer| {
+            state.save.run(writer)?;
+            self.inner().write_log_file(state_index, &end, writer)
+        });
+        Ok(Capture { last, save })
+    }
+
+    async fn capture_saved_files(&self) -> Result<Capture, Status> {
         self.snapshot().await.map_err(|error| error.status().clone())?;
         let replaced = || Status::new(RaftError::EBUSY, "another backup has released the snapshot");
         let files = ServedSnapshot::new(self.backup().await.ok_or_else(replaced)?);

@@ -31,6 +31,11 @@ impl ServedSnapshot {
         self.first_error.get().map(String::as_str)
     }
 
+    /// Returns the bytes that have been read, without those that were read again.
+    pub(super) fn served_bytes(&self) -> u64 {
+        self.checksums.lock().values().map(|checksum| checksum.size_and_crc().0).sum()
+    }
+
     /// Adds the `chunk` at `offset` to the checksum of the file `name`, and verifies the file if
     /// this is its last chunk. A chunk that leaves a gap after the earlier ones is ignored.
     fn verify(&self, name: &str, offset: u64, chunk: &[u8], is_last: bool) -> io::Result<()> {

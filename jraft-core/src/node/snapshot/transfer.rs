@@ -9,21 +9,23 @@ use jraft_consensus::effect::{RequestKind, SentRequest, SnapshotResponder};
 use jraft_consensus::event::Event;
 use jraft_consensus::health::LONG_CALL_THRESHOLD;
 use jraft_consensus::snapshot::SnapshotPurpose;
-use jraft_spi::env::{BoxFuture, Env, ready};
+use jraft_consensus::snapshot::send::MAX_INTERRUPTION;
+use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::message::{InstallSnapshotRequest, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
-use jraft_spi::snapshot::{SnapshotFile, SnapshotTable, SnapshotUri};
+use jraft_spi::snapshot::SnapshotUri;
 use jraft_spi::{ConfigurationEntry, HistoryId, LogId, LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::file_service::{OpenReader, Source};
+use super::progress::Content;
 use super::served::ServedSnapshot;
 use crate::node::node_impl::NodeImpl;
 use crate::node::slots::Slot;
 use crate::rejection::NODE_SHUT_DOWN;
 use crate::worker::snapshot::SnapshotCommand;
 use crate::worker::snapshot::export::Capture;
-use crate::worker::snapshot::frames::STREAM_FILE;
+use crate::worker::snapshot::frames::stream_table;
 
 impl NodeImpl {
     /// Returns a snapshot that serves `purpose`, and saves it if necessary. See `Node::snapshot`.
@@ -186,11 +188,11 @@ impl Transfer {
         let node = &self.node;
         let capture = self.capture(slot).await.map_err(RpcError::Remote)?;
         let last = capture.last.clone();
-        let export = node.export(ready(Ok(capture))).map_err(RpcError::Remote)?;
+        let export = node.export_to_peer(capture).map_err(RpcError::Remote)?;
         self.start_at(last.id).await?;
 
-        let file = SnapshotFile { name: STREAM_FILE.to_owned(), ..SnapshotFile::default() };
-        let table = SnapshotTable { last, files: vec![file], group: None };
+        let _listed = node.list_transfer(&self.sent.peer, Content::Stream(Arc::clone(&export)));
+        let table = stream_table(last, node.snapshot_worker().state_bytes().unwrap_or_default());
         self.install(Source::Stream(export, table.into()), slot).await
     }
 
@@ -205,7 +207,9 @@ impl Transfer {
 
         let files = Arc::new(ServedSnapshot::new(files));
         let read_thread = Arc::clone(&node.storage.file_read_thread);
+        let listed = node.list_transfer(&self.sent.peer, Content::Files(Arc::clone(&files)));
         let result = self.install(Source::Files(files.clone(), read_thread), slot).await;
+        drop(listed);
 
         // If the peer installed the snapshot despite a read error, that error was transient.
         let is_installed =
@@ -235,7 +239,7 @@ impl Transfer {
         let release_when_stalled = async {
             slot.release_when_stalled(env, || reader.last_read_at().as_nanos()).await;
             if let Source::Stream(export, _) = &source {
-                wait_until_idle(env, &reader, MAX_STREAM_IDLE_TIME).await;
+                wait_until_idle(env, &reader, MAX_INTERRUPTION).await;
                 export.close("the receiver has stopped reading the stream");
             }
         };
@@ -248,7 +252,7 @@ impl Transfer {
 
     /// Retries InstallSnapshot until the peer responds or has downloaded nothing for `timeout`. The
     /// request is resent whenever the download has paused for `idle_timeout`. After a connection
-    /// failure, it is resent only if the peer downloaded something within the last `idle_timeout`.
+    /// failure, it is resent only for [`MAX_INTERRUPTION`].
     ///
     /// Retries use the same snapshot even if a newer one exists. On a slow link, a download that
     /// started over with every new snapshot would never complete.
@@ -261,6 +265,7 @@ impl Transfer {
         let to = self.sent.peer.endpoint();
         let timeout = Duration::from_millis(node.options.rpc_install_snapshot_timeout);
         let idle_timeout = Duration::from_millis(node.options.rpc_default_timeout);
+        let mut connected_at = node.env.clock.now();
         loop {
             let request = RaftRequest::InstallSnapshot(request.clone());
             let result = tokio::select! {
@@ -270,15 +275,18 @@ impl Transfer {
                     Err(RpcError::TimedOut { to: to.clone(), after: idle_timeout })
                 }
             };
-            let idle_time = node.env.clock.now().since(reader.last_read_at());
+            let now = node.env.clock.now();
+            let read_at = reader.last_read_at();
             match result {
-                Err(RpcError::TimedOut { .. }) if idle_time < timeout => {}
+                _ if now.since(read_at) >= timeout => return result,
+                // The peer may have read everything, and be loading it.
+                Err(RpcError::TimedOut { .. }) => connected_at = now,
                 // The peer resumes the download after it reconnects.
                 Err(
                     RpcError::ConnectionLost { .. }
                     | RpcError::NotConnected { .. }
                     | RpcError::Certificate { .. },
-                ) if idle_time < idle_timeout => {
+                ) if now.since(connected_at.max(read_at)) < MAX_INTERRUPTION => {
                     node.env.sleep(RECONNECT_INTERVAL).await;
                 }
                 _ => return result,
@@ -310,5 +318,3 @@ async fn wait_until_idle(env: &Env, reader: &OpenReader, idle_timeout: Duration)
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before InstallSnapshot is retried after a connection failure.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the view of a database is kept for a peer that reads nothing. It holds disk space.
-const MAX_STREAM_IDLE_TIME: Duration = Duration::from_secs(30);

@@ -1,7 +1,8 @@
 //! Serves the admin RPC with which a backup captures groups and downloads them.
 //!
 //! `crate::backup` is the client. A process keeps one *session* for each backup, with the exports
-//! of the groups that it leads. A session that the client stops renewing releases them.
+//! of the groups that it leads. A session that the client stops renewing releases them, and so does
+//! one whose disk space the clients of these groups need.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
+use jraft_consensus::snapshot::send::MAX_INTERRUPTION;
 use jraft_spi::env::{BoxFuture, Env, MonoTime, ready};
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
@@ -16,7 +18,7 @@ use jraft_spi::{GroupId, RaftError, Status, Term};
 use serde::{Deserialize, Serialize};
 
 use super::codec::{MAX_BODY_BYTES, decode};
-use crate::node::{Node, NodeManager};
+use crate::node::{ListedTransfer, Node, NodeManager, Spills};
 use crate::sync::Mutex;
 use crate::worker::snapshot::export::Export;
 
@@ -24,8 +26,6 @@ use crate::worker::snapshot::export::Export;
 pub(crate) const BACKUP_RPC: &str = "jraft.Backup";
 /// The size of a chunk, unless it is the last.
 pub(crate) const CHUNK_BYTES: u64 = 256 << 10;
-/// How long a session lasts without a request.
-pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Each session holds a view or a copy of the state of its groups.
 const MAX_SESSIONS: usize = 4;
 /// The number of groups that a session streams at a time. Each takes a thread and a buffer.
@@ -42,8 +42,10 @@ pub(crate) struct BackupRequest {
 pub(crate) enum BackupStep {
     /// Opens the session, holds the commands of these groups back, and captures their states.
     Hold {
-        groups: Vec<GroupId>,
+        groups: Vec<(GroupId, Replica)>,
         time: Duration,
+        /// How often the backup has started again, for the status.
+        restarts: u32,
     },
     /// Releases the holds. Succeeds if no group has committed a command since its capture.
     Confirm,
@@ -58,6 +60,15 @@ pub(crate) enum BackupStep {
     Close,
 }
 
+/// The node from which a backup takes a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Replica {
+    /// Its leader, which has every acknowledged write.
+    Leader,
+    /// A member of a group without a quorum, which may lack the latest writes.
+    WithoutQuorum,
+}
+
 type Sessions = Mutex<BTreeMap<u64, Arc<Session>>>;
 type Response = BoxFuture<'static, Result<Bytes, Status>>;
 
@@ -70,16 +81,18 @@ pub(in crate::service) struct BackupProcessor {
 struct Session {
     id: u64,
     env: Env,
-    leaders: BTreeMap<GroupId, Node>,
+    nodes: BTreeMap<GroupId, (Node, Replica)>,
+    spills: Spills,
     groups: Mutex<BTreeMap<GroupId, CapturedGroup>>,
     renewed_at: Mutex<MonoTime>,
 }
 
 struct CapturedGroup {
     export: Arc<Export>,
-    /// The term of its hold. A `StateMachine` is saved without one.
+    /// The term of its hold. Only the leader of an `App` or a `StoredApp` has one.
     term: Option<Term>,
     is_streaming: bool,
+    _listed: Arc<ListedTransfer>,
 }
 
 impl UserProcessor for BackupProcessor {
@@ -118,7 +131,7 @@ impl BackupProcessor {
         let env = session.env.clone();
         *session.renewed_at.lock() = env.clock.now();
         let response: Response = match step {
-            BackupStep::Hold { time, .. } => Box::pin(session.hold(time)),
+            BackupStep::Hold { time, restarts, .. } => Box::pin(session.hold(time, restarts)),
             BackupStep::Confirm => Box::pin(session.confirm()),
             BackupStep::Read { group, offset } => Box::pin(session.read(group, offset)),
             BackupStep::Finish(group) => {
@@ -128,7 +141,7 @@ impl BackupProcessor {
             BackupStep::Renew => ready(Ok(Bytes::new())),
             BackupStep::Close => {
                 self.sessions.lock().remove(&id);
-                for node in session.leaders.values() {
+                for (node, _) in session.nodes.values() {
                     drop(node.release_hold(id));
                 }
                 ready(Ok(Bytes::new()))
@@ -137,22 +150,27 @@ impl BackupProcessor {
         Ok((env, response))
     }
 
-    fn open(&self, id: u64, groups: &[GroupId]) -> Result<Arc<Session>, Status> {
-        let mut leaders = BTreeMap::new();
-        for group in groups {
-            let leader = self.nodes.nodes_of(group).into_iter().find(Node::is_leader);
-            let leader = leader.ok_or_else(|| not_leader(group))?;
-            leader.check_cli_enabled()?;
-            leaders.insert(group.clone(), leader);
+    fn open(&self, id: u64, groups: &[(GroupId, Replica)]) -> Result<Arc<Session>, Status> {
+        let mut nodes = BTreeMap::new();
+        for (group, replica) in groups {
+            let is_wanted = |node: &Node| *replica == Replica::WithoutQuorum || node.is_leader();
+            let node = self.nodes.nodes_of(group).into_iter().find(is_wanted);
+            let node = node.ok_or_else(|| not_leader(group))?;
+            node.check_cli_enabled()?;
+            nodes.insert(group.clone(), (node, *replica));
         }
-        let Some(env) = leaders.values().next().map(|node| node.inner().env.clone()) else {
+        let Some(env) = nodes.values().next().map(|(node, _)| node.inner().env.clone()) else {
             return Err(Status::new(RaftError::EINVAL, "a backup needs a group"));
         };
 
-        let renewed_at = Mutex::new(env.clock.now());
-        let session =
-            Session { id, env: env.clone(), leaders, groups: Mutex::default(), renewed_at };
-        let session = Arc::new(session);
+        let session = Arc::new(Session {
+            id,
+            env: env.clone(),
+            nodes,
+            spills: Spills::default(),
+            groups: Mutex::default(),
+            renewed_at: Mutex::new(env.clock.now()),
+        });
         let mut sessions = self.sessions.lock();
         if sessions.len() >= MAX_SESSIONS || sessions.contains_key(&id) {
             return Err(Status::new(RaftError::EBUSY, "too many backups are running"));
@@ -168,7 +186,7 @@ impl BackupProcessor {
 async fn expire(sessions: Arc<Sessions>, id: u64, env: Env) {
     loop {
         let renewed_at = sessions.lock().get(&id).map(|session| *session.renewed_at.lock());
-        let Some(deadline) = renewed_at.map(|time| time + SESSION_TIMEOUT) else { return };
+        let Some(deadline) = renewed_at.map(|time| time + MAX_INTERRUPTION) else { return };
         if env.clock.now() >= deadline {
             slog::warn!(env.log, "a backup was abandoned, releasing its snapshots");
             sessions.lock().remove(&id);
@@ -179,27 +197,38 @@ async fn expire(sessions: Arc<Sessions>, id: u64, env: Env) {
 }
 
 impl Session {
-    async fn hold(self: Arc<Self>, time: Duration) -> Result<Bytes, Status> {
-        let captures: Vec<_> = self.leaders.values().map(|node| self.capture(node, time)).collect();
+    async fn hold(self: Arc<Self>, time: Duration, restarts: u32) -> Result<Bytes, Status> {
+        let nodes = self.nodes.values();
+        let captures: Vec<_> =
+            nodes.map(|(node, replica)| self.capture(node, *replica, time, restarts)).collect();
         try_join_all(captures).await.map(|_| Bytes::new())
     }
 
-    async fn capture(&self, node: &Node, time: Duration) -> Result<(), Status> {
-        let (term, export) = if node.is_typed_application() {
-            let held = node.hold_and_export(self.id, time).await;
-            held.map(|(term, export)| (Some(term), export))
-                .map_err(|error| in_group(node, &error))?
-        } else {
-            (None, node.save_and_export()?)
+    async fn capture(
+        &self,
+        node: &Node,
+        replica: Replica,
+        time: Duration,
+        restarts: u32,
+    ) -> Result<(), Status> {
+        let (term, export) = match replica {
+            Replica::WithoutQuorum => (None, node.export_own_copy(&self.spills)?),
+            Replica::Leader if node.is_typed_application() => {
+                let held = node.hold_and_export(self.id, time, &self.spills).await;
+                let (term, export) = held.map_err(|error| in_group(node, &error))?;
+                (Some(term), export)
+            }
+            Replica::Leader => (None, node.save_and_export()?),
         };
-        let group = CapturedGroup { export, term, is_streaming: false };
+        let listed = node.inner().list_backup(&export, restarts);
+        let group = CapturedGroup { export, term, is_streaming: false, _listed: listed };
         self.groups.lock().insert(node.group().clone(), group);
         Ok(())
     }
 
     async fn confirm(self: Arc<Self>) -> Result<Bytes, Status> {
         let confirmations: Vec<_> =
-            self.leaders.values().map(|node| self.confirm_one(node)).collect();
+            self.nodes.values().map(|(node, _)| self.confirm_one(node)).collect();
         join_all(confirmations).await.into_iter().collect::<Result<(), _>>().map(|()| Bytes::new())
     }
 
@@ -216,7 +245,8 @@ impl Session {
         let result = self.stream(&group)?.read(offset, CHUNK_BYTES).await;
         // The client would otherwise wait for ever.
         if result.as_ref().is_err_and(|error| error.is(RaftError::EAGAIN))
-            && let Some(reason) = self.leaders[&group].why_export_is_blocked()
+            && let Some((node, _)) = self.nodes.get(&group)
+            && let Some(reason) = node.why_export_is_blocked()
         {
             return Err(Status::new(RaftError::ESTATEMACHINE, format!("{group}: {reason}")));
         }

@@ -487,6 +487,8 @@ impl std::fmt::Debug for UserClient {
 }
 
 #[cfg(feature = "wal")]
+pub(super) mod database_disk;
+#[cfg(feature = "wal")]
 pub(super) mod databases;
 #[cfg(feature = "wal")]
 pub(super) mod directories;

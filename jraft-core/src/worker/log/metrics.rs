@@ -33,6 +33,8 @@ pub(crate) struct LogCounters {
     /// The size of the databases of its groups, and the free space on their disk.
     pub(crate) database_bytes: Gauge,
     pub(crate) disk_free_bytes: Gauge,
+    /// The part of `database_bytes` that new data can reuse.
+    pub(crate) reusable_bytes: Gauge,
     /// When a group last requested a dump of its flight recorder.
     last_dump: Mutex<Option<MonoTime>>,
 }
@@ -100,6 +102,7 @@ impl LogCounters {
         metrics.written_bytes = self.bytes.get();
         metrics.database_bytes = self.database_bytes.get();
         metrics.disk_free_bytes = self.disk_free_bytes.get();
+        metrics.reusable_bytes = self.reusable_bytes.get();
     }
 }
 

@@ -135,6 +135,8 @@ struct LogWorker {
     deferred_compactions: BTreeMap<u64, LogIndex>,
     /// The message of the latest disk-full error.
     full_disk_message: String,
+    /// What the nodes were last told of `LogUsage::is_low_on_space`.
+    is_low_on_space: bool,
     maintenance_rounds: u64,
     /// The number of fsyncs in flight that cover a metadata save.
     meta_syncs_in_flight: Arc<AtomicUsize>,
@@ -221,6 +223,7 @@ impl LogWorker {
             waiting_for_space: VecDeque::new(),
             deferred_compactions: BTreeMap::new(),
             full_disk_message: String::new(),
+            is_low_on_space: false,
             maintenance_rounds: 0,
             meta_syncs_in_flight: Arc::default(),
             fatal_error: Arc::default(),
@@ -446,7 +449,9 @@ impl LogWorker {
         }
         sim_point!("after log sync");
         self.handle.log_syncs.store(self.engine.sync_count(), Ordering::Relaxed);
-        self.report_if_failed();
+        if !self.report_if_failed() {
+            self.report_low_space(self.engine.usage().is_low_on_space);
+        }
     }
 
     /// Takes the latest unsynced write of each group in `slots`, and returns it with the inbox that

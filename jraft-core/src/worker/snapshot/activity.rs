@@ -1,4 +1,4 @@
-//! Tracks the saves and exports of a node: whether one is stalled, and how much space it holds.
+//! Tracks the saves and exports of a node: whether one is stalled, or must release its space.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -9,12 +9,16 @@ use jraft_consensus::snapshot::activity::SaveActivity;
 use jraft_spi::env::{Clock, MonoTime};
 use jraft_spi::{RaftError, Status};
 
-use super::export::Export;
+use super::export::{Export, Recipient};
 use crate::sync::Mutex;
 use crate::worker::Inbox;
 
 /// How long a save may write nothing before it counts as stalled.
 const MIN_STALL_TIME: Duration = Duration::from_secs(30);
+#[cfg(feature = "wal")]
+const BACKUP_NEEDS_SPACE: &str = "the backup was ended, because the clients need the disk space that it holds (option \
+    `min_free_disk_bytes`): write it to a faster volume, take it while there are fewer writes, or \
+    enlarge the disk";
 
 /// The running saves and exports of a node.
 pub(crate) struct Saves {
@@ -25,6 +29,8 @@ pub(crate) struct Saves {
 #[derive(Default)]
 struct State {
     running: Vec<Weak<RunningSave>>,
+    /// An export outlives its save while its reader catches up.
+    exports: Vec<Weak<Export>>,
     reported: SaveActivity,
     /// The last stall that has ended by itself. A state machine that writes into the snapshot's
     /// directory shows no progress, so twice this time is tolerated from then on.
@@ -35,28 +41,17 @@ struct State {
 pub(super) struct RunningSave {
     clock: Arc<dyn Clock>,
     export: Option<Weak<Export>>,
-    progress: Mutex<Progress>,
-}
-
-#[derive(Default)]
-struct Progress {
-    bytes: u64,
     /// `None` while the save waits for its reader.
-    written_at: Option<MonoTime>,
-    /// The free space at which an export is aborted. Set once the disk is low on space.
-    #[cfg(feature = "wal")]
-    abort_at_free_bytes: Option<u64>,
+    written_at: Mutex<Option<MonoTime>>,
 }
 
 impl RunningSave {
-    pub(super) fn record_write(&self, bytes: usize) {
-        let mut progress = self.progress.lock();
-        progress.bytes += bytes as u64;
-        progress.written_at = Some(self.clock.now());
+    pub(super) fn record_write(&self) {
+        *self.written_at.lock() = Some(self.clock.now());
     }
 
     pub(super) fn record_wait(&self) {
-        self.progress.lock().written_at = None;
+        *self.written_at.lock() = None;
     }
 
     /// Frees the reader. A peer receives no entries during its install, and holds a slot.
@@ -64,12 +59,6 @@ impl RunningSave {
         if let Some(export) = self.export.as_ref().and_then(Weak::upgrade) {
             let reason = Reason::SaveStalled(idle_time).to_string();
             export.fail(Status::new(RaftError::ESTATEMACHINE, reason));
-        }
-    }
-
-    fn close_export(&self, reason: &str) {
-        if let Some(export) = self.export.as_ref().and_then(Weak::upgrade) {
-            export.close(reason);
         }
     }
 }
@@ -83,9 +72,11 @@ impl Saves {
         let save = Arc::new(RunningSave {
             clock: Arc::clone(&self.clock),
             export: export.map(Arc::downgrade),
-            progress: Mutex::default(),
+            written_at: Mutex::default(),
         });
-        self.state.lock().running.push(Arc::downgrade(&save));
+        let mut state = self.state.lock();
+        state.running.push(Arc::downgrade(&save));
+        state.exports.extend(export.map(Arc::downgrade));
         save
     }
 
@@ -93,19 +84,20 @@ impl Saves {
     pub(crate) fn report(&self, inbox: &Inbox) {
         let mut state = self.state.lock();
         state.running.retain(|save| save.strong_count() > 0);
+        state.exports.retain(|export| export.strong_count() > 0);
         let stall_time = MIN_STALL_TIME.max(2 * state.tolerated_stall);
         let mut activity = SaveActivity::default();
         for save in state.running.iter().filter_map(Weak::upgrade) {
-            let progress = save.progress.lock();
-            let idle_time = progress.written_at.map(|time| self.clock.now().since(time));
+            let idle_time = save.written_at.lock().map(|time| self.clock.now().since(time));
             if let Some(idle_time) = idle_time.filter(|time| *time >= stall_time) {
                 activity.stalled_for = activity.stalled_for.max(Some(idle_time));
                 save.fail_stalled_export(idle_time);
             }
-            if save.export.is_some() {
-                activity.open_exports += 1;
-                activity.exported_bytes = activity.exported_bytes.max(progress.bytes);
-            }
+        }
+        for export in state.exports.iter().filter_map(Weak::upgrade) {
+            activity.exports_to_peer |= export.recipient == Recipient::Peer && export.is_open();
+            let written_bytes = export.progress.lock().written_bytes;
+            activity.exported_bytes = activity.exported_bytes.max(written_bytes);
         }
 
         let previous = std::mem::replace(&mut state.reported, activity);
@@ -117,35 +109,40 @@ impl Saves {
         }
     }
 
-    /// Returns whether the last report had an export. It lags, which gives a store time to release
-    /// the space.
+    /// Ends the backups, because the clients need the space that they hold.
     #[cfg(feature = "wal")]
-    pub(crate) fn has_open_export(&self) -> bool {
-        self.state.lock().reported.open_exports > 0
+    pub(crate) fn end_backups(&self) {
+        for export in self.exports().iter().filter(|export| export.recipient == Recipient::Backup) {
+            export.fail(Status::new(RaftError::ENOSPC, BACKUP_NEEDS_SPACE));
+        }
     }
 
     /// Aborts each export during which a disk that was already low on space has lost three quarters
     /// of the rest. The limit is relative, so that a full disk can still be backed up.
     #[cfg(feature = "wal")]
     pub(crate) fn on_low_space(&self, free_bytes: u64) {
-        for save in self.running() {
-            let limit = *save.progress.lock().abort_at_free_bytes.get_or_insert(free_bytes / 4);
-            if free_bytes < limit {
-                save.close_export(
+        for export in self.exports() {
+            let limit = *export.progress.lock().abort_at_free_bytes.get_or_insert(free_bytes / 4);
+            match export.recipient {
+                _ if free_bytes >= limit => {}
+                Recipient::Backup => {
+                    export.fail(Status::new(RaftError::ENOSPC, BACKUP_NEEDS_SPACE))
+                }
+                Recipient::Peer => export.close(
                     "the sender's disk has filled up with the writes during the transfer: lower \
                      their rate, or enlarge the disk",
-                );
+                ),
             }
         }
     }
 
     pub(super) fn close_exports(&self, reason: &str) {
-        for save in self.running() {
-            save.close_export(reason);
+        for export in self.exports() {
+            export.close(reason);
         }
     }
 
-    fn running(&self) -> Vec<Arc<RunningSave>> {
-        self.state.lock().running.iter().filter_map(Weak::upgrade).collect()
+    fn exports(&self) -> Vec<Arc<Export>> {
+        self.state.lock().exports.iter().filter_map(Weak::upgrade).collect()
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_consensus::ids::JobId;
+use jraft_consensus::snapshot::send::MAX_INTERRUPTION;
 use jraft_spi::env::{BoxFuture, MonoTime};
 use jraft_spi::message::{GetFileRequest, GetFileResponse, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
@@ -53,6 +54,7 @@ impl AttachedNode {
         job_id: JobId,
         last: ConfigurationEntry,
         source: SnapshotUri,
+        has_own_database: bool,
         storage: &mut dyn SnapshotStorage,
     ) -> Result<Draft, Status> {
         let download = Download {
@@ -65,7 +67,8 @@ impl AttachedNode {
         let mut table = download.fetch_table(&last).await?;
         if self.fetcher.is_streamed {
             let draft = storage.create().map_err(|error| storage_error_status(&error))?;
-            let mut stream = StreamReceiver::new(snapshot_thread, self, job_id, table.last, draft);
+            let mut stream =
+                StreamReceiver::new(snapshot_thread, self, job_id, table, draft, has_own_database);
             // The size is unknown, but unlike SOFAJRaft, the sender accepts pipelined requests.
             let max_size = Some(u64::MAX);
             download.fetch_chunks(STREAM_FILE, max_size, |chunk| stream.receive(chunk)).await?;
@@ -91,8 +94,8 @@ impl Download<'_> {
     async fn fetch_table(&self, last: &ConfigurationEntry) -> Result<SnapshotTable, Status> {
         // SOFAJRaft returns the whole table, regardless of its size.
         let count = i32::MAX as u64;
-        let in_flight = self.request_chunk(TABLE_NAME, 0, count);
-        let bytes = self.await_chunk(in_flight, TABLE_NAME, 0, count).await?.data;
+        let first_attempt = self.request_chunk(TABLE_NAME, 0, count);
+        let bytes = self.await_chunk(first_attempt, TABLE_NAME, 0, count, || {}).await?.data;
         let invalid_table =
             |reason: String| self.copy_error(&format!("invalid snapshot table: {reason}"));
         let table =
@@ -206,9 +209,11 @@ impl Download<'_> {
             self.fill_window(name, received_bytes, size, window, &mut in_flight);
             let InFlight { sent_at, position, chunk: first_attempt } =
                 in_flight.pop_front().expect("the window must have at least one request");
-            let chunk = self
-                .await_chunk(first_attempt, name, received_bytes, self.fetcher.chunk_bytes)
-                .await?;
+            // The later requests have probably failed too, and each would wait before its retry.
+            let on_retry = || in_flight.clear();
+            let count = self.fetcher.chunk_bytes;
+            let chunk =
+                self.await_chunk(first_attempt, name, received_bytes, count, on_retry).await?;
 
             // Limit the window (the number of requests in flight) to the number of chunks that can
             // arrive within the target latency, given that `position` chunks took `latency_us`. On
@@ -312,9 +317,12 @@ impl Download<'_> {
         name: &str,
         offset: u64,
         count: u64,
+        mut on_retry: impl FnMut(),
     ) -> Result<GetFileResponse, Status> {
+        let clock = &self.fetcher.env.clock;
         let mut in_flight = first_attempt;
-        let mut failures = 0;
+        let mut rejections = 0;
+        let mut contact_at = clock.now();
         loop {
             let error = match self.await_unless_cancelled(in_flight).await? {
                 Ok(RaftResponse::GetFile(chunk)) => {
@@ -325,21 +333,23 @@ impl Download<'_> {
                 Err(error) => error,
             };
 
-            // Throttling by the sender does not count against the retry limit.
-            let is_throttled =
-                matches!(&error, RpcError::Remote(status) if status.is(RaftError::EAGAIN));
-            if !is_throttled {
-                failures += 1;
-            }
-            // ENOENT means that the sender no longer serves this snapshot. Other errors may be
-            // transient: for example, a busy SOFAJRaft server rejects requests.
-            let is_permanent =
-                matches!(&error, RpcError::Remote(status) if status.is(RaftError::ENOENT));
-            if is_permanent || failures > MAX_RETRIES {
+            let can_retry = match &error {
+                // The sender no longer serves this snapshot.
+                RpcError::Remote(status) if status.is(RaftError::ENOENT) => false,
+                // A busy SOFAJRaft server rejects requests. Its throttling does not count.
+                RpcError::Remote(status) => {
+                    contact_at = clock.now();
+                    rejections += u32::from(!status.is(RaftError::EAGAIN));
+                    rejections <= MAX_RETRIES
+                }
+                _ => clock.now().since(contact_at) < MAX_INTERRUPTION,
+            };
+            if !can_retry {
                 return Err(self.copy_error(&format!("{name:?} at offset {offset}: {error}")));
             }
             slog::info!(self.fetcher.env.log, "snapshot chunk request failed, retrying";
                 "file" => name, "offset" => offset, "reason" => %error);
+            on_retry();
             self.sleep_unless_cancelled(RETRY_INTERVAL).await?;
             in_flight = self.request_chunk(name, offset, count);
         }
@@ -412,7 +422,7 @@ fn copy_local_file(
 
 /// Timeout for one chunk request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of retries per chunk.
+/// Maximum number of retries of a chunk that the sender rejects.
 const MAX_RETRIES: u32 = 3;
 /// Delay before a retry.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -29,6 +29,18 @@ const FILE: u8 = 1;
 const DATA: u8 = 2;
 const END: u8 = 3;
 
+/// Returns the table that a peer downloads before a stream of about `expected_bytes`.
+pub(crate) fn stream_table(last: ConfigurationEntry, expected_bytes: u64) -> SnapshotTable {
+    let mut file = SnapshotFile { name: STREAM_FILE.to_owned(), ..SnapshotFile::default() };
+    file.meta.user_meta = Some(Bytes::copy_from_slice(&expected_bytes.to_be_bytes()));
+    SnapshotTable { last, files: vec![file], group: None }
+}
+
+/// Returns the size that [`stream_table`] has recorded.
+pub(super) fn expected_stream_bytes(table: &SnapshotTable) -> Option<u64> {
+    table.find(STREAM_FILE)?.meta.user_meta.clone()?.try_get_u64().ok()
+}
+
 #[derive(Debug, PartialEq)]
 pub(crate) enum Frame {
     /// Starts the file with this name, and ends the one before.

@@ -1,5 +1,6 @@
-//! Receives a streamed snapshot: passes the database to the FSM worker, and writes the other files
-//! into the draft of a checkpoint. `jraft_consensus::snapshot::stream` describes the protocol.
+//! Receives a streamed snapshot. The database goes into the draft if the disk has room for it
+//! beside the old one. Otherwise it goes to the FSM worker, and the draft becomes a checkpoint.
+//! `jraft_consensus::snapshot::stream` describes the protocol.
 
 use std::io::{self, Write};
 
@@ -8,16 +9,19 @@ use jraft_consensus::effect::SnapshotEvent;
 use jraft_consensus::event::Event;
 use jraft_consensus::ids::JobId;
 use jraft_spi::env::BoxFuture;
+use jraft_spi::sim::threshold;
 use jraft_spi::snapshot::{
     CHECKPOINT_FILE, FileChecksum, MAX_FILES, SnapshotDraft, SnapshotFile, SnapshotTable,
 };
 use jraft_spi::{ConfigurationEntry, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::frames::{Frame, FrameDecoder, corrupt};
+use super::frames::{Frame, FrameDecoder, corrupt, expected_stream_bytes};
 use super::pipe::{PipeReader, PipeWriter, pipe};
+use super::spill::Claim;
 use super::{AttachedNode, Draft, SnapshotThread};
 use crate::state_machine::{DATABASE_FILE, Position};
+use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::worker::storage_error_status;
 
 /// A database that is being downloaded, until the FSM worker takes it.
@@ -43,7 +47,9 @@ pub(super) struct StreamReceiver<'a> {
     draft: Box<dyn SnapshotDraft>,
     table: SnapshotTable,
     target: Target,
-    /// Set once the database has started to arrive.
+    /// The space for a copy of the database in the draft. Without it, the database is imported.
+    claim: Option<Claim>,
+    /// Set once the import has started.
     import_result: Option<oneshot::Receiver<Result<(), Status>>>,
     is_complete: bool,
 }
@@ -53,16 +59,19 @@ impl<'a> StreamReceiver<'a> {
         worker: &'a SnapshotThread,
         node: &'a AttachedNode,
         job_id: JobId,
-        last: ConfigurationEntry,
+        table: SnapshotTable,
         draft: Box<dyn SnapshotDraft>,
+        has_own_database: bool,
     ) -> Self {
+        let claim = has_own_database.then(|| worker.claim_space_for_copy(&table, &*draft));
         Self {
+            claim: claim.flatten(),
             worker,
             node,
             job_id,
             decoder: FrameDecoder::default(),
             draft,
-            table: SnapshotTable { last, ..SnapshotTable::default() },
+            table: SnapshotTable { last: table.last, ..SnapshotTable::default() },
             target: Target::None,
             import_result: None,
             is_complete: false,
@@ -72,6 +81,7 @@ impl<'a> StreamReceiver<'a> {
     /// Handles the next bytes of the stream. Blocks while the import lags.
     pub(super) fn receive(&mut self, chunk: &[u8]) -> Result<(), Status> {
         self.worker.count_written(chunk.len());
+        self.use_claim(chunk.len())?;
         let frames = self.decoder.decode(chunk);
         let result =
             frames.and_then(|frames| frames.into_iter().try_for_each(|frame| self.handle(frame)));
@@ -83,13 +93,28 @@ impl<'a> StreamReceiver<'a> {
         })
     }
 
-    /// Waits for the import, and seals the draft.
+    /// Accounts for `len` bytes of a copy. Fails before it takes the space that the clients need.
+    fn use_claim(&self, len: usize) -> Result<(), Status> {
+        let Some(claim) = &self.claim else { return Ok(()) };
+        claim.store(claim.load(Ordering::Relaxed).saturating_sub(len as u64), Ordering::Relaxed);
+        if self.worker.database_disk.get().is_none_or(|disk| disk.has_room()) {
+            return self.worker.pause_after(len).map_err(|error| receive_error(&error));
+        }
+        self.worker.has_copy_overflowed.store(true, Ordering::Relaxed);
+        Err(receive_error(&io::Error::other("it does not fit beside the old database")))
+    }
+
+    /// Waits for the import, if there is one, and seals the draft.
     pub(super) async fn finish(mut self) -> Result<Draft, Status> {
-        let Some(import_result) = self.import_result.take().filter(|_| self.is_complete) else {
+        let has_database = self.import_result.is_some() || self.table.find(DATABASE_FILE).is_some();
+        if !self.is_complete || !has_database {
             return Err(receive_error(&corrupt("it is incomplete")));
-        };
-        let cancelled = |_| Status::new(RaftError::ECANCELED, "the import was cancelled");
-        import_result.await.map_err(cancelled)??;
+        }
+        if let Some(import_result) = self.import_result.take() {
+            let cancelled = |_| Status::new(RaftError::ECANCELED, "the import was cancelled");
+            import_result.await.map_err(cancelled)??;
+        }
+        self.worker.has_copy_overflowed.store(false, Ordering::Relaxed);
         self.draft.seal(&self.table).map_err(|error| storage_error_status(&error))?;
         Ok(Draft { table: self.table, files: self.draft })
     }
@@ -97,22 +122,26 @@ impl<'a> StreamReceiver<'a> {
     fn handle(&mut self, frame: Frame) -> io::Result<()> {
         match frame {
             _ if self.is_complete => Err(corrupt("it continues after its end")),
-            Frame::File(name) if name == DATABASE_FILE => self.start_database(),
+            Frame::File(name) if name == DATABASE_FILE && self.claim.is_none() => {
+                self.start_import()
+            }
             Frame::File(name) => self.start_file(name),
             Frame::Data(data) => self.write(data),
             // There is no file metadata to copy, because the library writes a `StoredApp`'s files.
             Frame::End(table) if table.last.id == self.table.last.id => {
                 self.is_complete = true;
-                let position = Position::new(&self.node.fetcher.group, &self.table.last);
-                self.start_file(CHECKPOINT_FILE.to_owned())?;
-                self.write(Bytes::copy_from_slice(&position.to_bytes()))?;
+                if self.claim.is_none() {
+                    let position = Position::new(&self.node.fetcher.group, &self.table.last);
+                    self.start_file(CHECKPOINT_FILE.to_owned())?;
+                    self.write(Bytes::copy_from_slice(&position.to_bytes()))?;
+                }
                 self.end_file()
             }
             Frame::End(table) => Err(corrupt(format!("it ends at {}", table.last.id))),
         }
     }
 
-    fn start_database(&mut self) -> io::Result<()> {
+    fn start_import(&mut self) -> io::Result<()> {
         self.end_file()?;
         let (result, receiver) = oneshot::channel();
         if self.import_result.replace(receiver).is_some() {
@@ -163,6 +192,29 @@ impl<'a> StreamReceiver<'a> {
                 writer.flush()
             }
         }
+    }
+}
+
+impl SnapshotThread {
+    /// Sets space aside for the stream that `table` announces, and for its import while that copy
+    /// still exists. Returns `None` if they do not fit beside the old database.
+    fn claim_space_for_copy(
+        &self,
+        table: &SnapshotTable,
+        draft: &dyn SnapshotDraft,
+    ) -> Option<Claim> {
+        // A simulated database has no disk.
+        if threshold("room_for_old_database", 0) > 0 {
+            return Some(Claim::default());
+        }
+        let disk = self.database_disk.get()?;
+        let copy_bytes = expected_stream_bytes(table)?;
+        let growth_bytes = copy_bytes.saturating_sub(self.state_bytes()?);
+        let claim = Claim::new(AtomicU64::new(copy_bytes.saturating_add(growth_bytes)));
+        let fits = !self.has_copy_overflowed.load(Ordering::Relaxed)
+            && disk.fits_into(draft.dir()?, copy_bytes)
+            && disk.try_claim(&claim);
+        fits.then_some(claim)
     }
 }
 

@@ -13,7 +13,7 @@
 //! fsyncs.
 
 use std::io::{self, Read};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use jraft_consensus::effect::{SnapshotEvent, SnapshotWork};
 use jraft_consensus::event::Event;
@@ -30,12 +30,13 @@ use tokio::sync::oneshot;
 
 use self::activity::Saves;
 use self::import::PendingImport;
+use self::spill::DatabaseDisk;
 use super::log::LogThread;
 use super::snapshot::throttle::{RateLimit, Throttle};
 use super::thread::{Work, Worker, WorkerThread};
 use super::{Inbox, storage_error_status};
 use crate::state_machine::{SaveSnapshot, SnapshotWriter};
-use crate::sync::atomic::{AtomicU64, Ordering};
+use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::sync::{Mutex, Notify};
 
 /// A command for the snapshot worker.
@@ -86,6 +87,12 @@ pub(crate) struct SnapshotThread {
     /// Shared by the tasks of the exports, so that a shutdown can wait for them.
     running_exports: Arc<tokio::sync::RwLock<()>>,
     pub(crate) saves: Saves,
+    /// Set if the state is in a database on a disk.
+    pub(crate) database_disk: OnceLock<Arc<dyn DatabaseDisk>>,
+    /// The size of that database, once it has been measured.
+    pub(crate) database_bytes: Mutex<Option<u64>>,
+    /// Whether a download was larger than announced, so that the next must replace the database.
+    has_copy_overflowed: AtomicBool,
     /// Dropping it unblocks the download.
     pending_import: Mutex<Option<Box<PendingImport>>>,
     /// Slows snapshot I/O while the log is busy.
@@ -105,6 +112,9 @@ impl SnapshotThread {
             processed_bytes: AtomicU64::default(),
             running_exports: Arc::default(),
             saves: Saves::new(Arc::clone(&env.clock)),
+            database_disk: OnceLock::new(),
+            database_bytes: Mutex::default(),
+            has_copy_overflowed: AtomicBool::new(false),
             pending_import: Mutex::default(),
             throttle: Mutex::default(),
         });
@@ -165,6 +175,15 @@ impl SnapshotThread {
         self.newest.lock().clone()
     }
 
+    /// Estimates the size of the state: that of its database, or else of its latest snapshot.
+    /// Returns `None` until a database has been measured.
+    pub(crate) fn state_bytes(&self) -> Option<u64> {
+        if self.database_disk.get().is_some() {
+            return *self.database_bytes.lock();
+        }
+        Some(self.newest().map_or(0, |snapshot| snapshot.table().bytes()))
+    }
+
     /// Returns whether this download was cancelled or the worker is closed.
     pub(super) fn should_stop_download(&self, job_id: JobId) -> bool {
         self.is_closed() || *self.cancelled_download.lock() == Some(job_id)
@@ -211,9 +230,9 @@ impl SnapshotThread {
         with_hashes: bool,
     ) -> Result<Draft, Status> {
         let progress = self.saves.begin(/* export */ None);
-        progress.record_write(0);
+        progress.record_write();
         let on_write = |bytes| {
-            progress.record_write(bytes);
+            progress.record_write();
             self.record_write(bytes)
         };
         let mut files = run_save(save, SnapshotWriter::new(&mut *draft, &on_write))?;
@@ -361,9 +380,9 @@ impl SnapshotWorker {
 
     async fn run_step(&mut self, job_id: JobId, work: SnapshotWork) {
         match work {
-            SnapshotWork::Fetch { last, uri } => {
+            SnapshotWork::Fetch { last, uri, has_own_database } => {
                 // Boxed, because the future is large and would be a part of every idle worker.
-                let draft = Box::pin(self.fetch(job_id, *last, uri)).await;
+                let draft = Box::pin(self.fetch(job_id, *last, uri, has_own_database)).await;
                 self.store_draft(job_id, draft);
             }
             SnapshotWork::Publish { is_from_leader } => self.publish(job_id, is_from_leader),
@@ -448,14 +467,17 @@ impl SnapshotWorker {
         job_id: JobId,
         last: ConfigurationEntry,
         uri: SnapshotUri,
+        has_own_database: bool,
     ) -> Result<Draft, Status> {
         self.begin_job();
         let node =
             self.attached.as_ref().expect("the node must be attached before the first download");
-        let result = node.fetch(&self.handle, job_id, last, uri, &mut *self.storage).await;
-        if result.as_ref().is_err_and(|status| status.is(RaftError::EIO)) {
-            // The disk is full or faulty, so free the space of the partial download instead of
-            // keeping it for a later resume. Creating a new draft deletes it.
+        let storage = &mut *self.storage;
+        let result = node.fetch(&self.handle, job_id, last, uri, has_own_database, storage).await;
+        let is_useless = |status: &Status| status.is(RaftError::EIO) || node.fetcher.is_streamed;
+        if result.as_ref().is_err_and(is_useless) {
+            // The disk is full or faulty, or the next stream has other contents. So free the space
+            // of the partial download. Creating a new draft deletes it.
             drop(self.storage.create());
         }
         result
@@ -483,10 +505,12 @@ impl SnapshotWorker {
 }
 
 mod activity;
+mod buffer;
 pub(crate) mod export;
 pub(crate) mod fetch;
 pub(crate) mod frames;
 pub(crate) mod import;
 pub(crate) mod load;
 pub(crate) mod pipe;
+pub(crate) mod spill;
 pub(crate) mod throttle;

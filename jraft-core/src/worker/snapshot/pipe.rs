@@ -9,25 +9,9 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc};
 
 /// The number of chunks in a pipe at which its sender waits.
-const MAX_CHUNKS: usize = 16;
+pub(super) const MAX_CHUNKS: usize = 16;
 
-/// Creates a channel for chunks. It is unbounded if a blocked sender would stop its receiver too.
-pub(super) fn channel<T>(env: &Env) -> (mpsc::Sender<T>, mpsc::Receiver<T>) {
-    mpsc::channel(if env.spawn.has_worker_threads() { MAX_CHUNKS } else { Semaphore::MAX_PERMITS })
-}
-
-/// Sends a chunk, and blocks the thread while the channel is full.
-pub(super) fn send_blocking<T>(sender: &mpsc::Sender<T>, chunk: T) -> io::Result<()> {
-    match sender.try_send(chunk) {
-        Ok(()) => Ok(()),
-        Err(TrySendError::Full(chunk)) => {
-            pollster::block_on(sender.send(chunk)).map_err(|_| interrupted())
-        }
-        Err(TrySendError::Closed(_)) => Err(interrupted()),
-    }
-}
-
-fn interrupted() -> io::Error {
+pub(super) fn interrupted() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the transfer was interrupted")
 }
 
@@ -37,8 +21,10 @@ fn interrupted() -> io::Error {
 /// [worker threads](jraft_spi::env::Spawner::has_worker_threads), in which case it waits for all
 /// chunks.
 pub fn pipe(env: &Env) -> (PipeWriter, impl Future<Output = PipeReader> + Send + use<>) {
-    let (sender, mut receiver) = channel::<Bytes>(env);
+    // Without worker threads, a blocked sender would stop its receiver too.
     let can_block = env.spawn.has_worker_threads();
+    let capacity = if can_block { MAX_CHUNKS } else { Semaphore::MAX_PERMITS };
+    let (sender, mut receiver) = mpsc::channel::<Bytes>(capacity);
     let reader = async move {
         if can_block {
             return PipeReader {
@@ -74,8 +60,13 @@ impl PipeWriter {
         self.0.send(chunk).await.map_err(|_| interrupted())
     }
 
+    /// Sends a chunk, and blocks the thread while the pipe is full.
     pub(super) fn send_blocking(&self, chunk: Bytes) -> io::Result<()> {
-        send_blocking(&self.0, chunk)
+        match self.0.try_send(chunk) {
+            Ok(()) => Ok(()),
+            Err(TrySendError::Full(chunk)) => pollster::block_on(self.send(chunk)),
+            Err(TrySendError::Closed(_)) => Err(interrupted()),
+        }
     }
 }
 

@@ -171,6 +171,12 @@ impl Disk for CountingDisk {
     fn lock(&self, file: &Path) -> Result<Box<dyn DiskLock>, StorageError> {
         self.disk.lock(file)
     }
+    fn space(&self, dir: &Path) -> io::Result<crate::FileSystemSpace> {
+        self.disk.space(dir)
+    }
+    fn used_bytes(&self, path: &Path) -> u64 {
+        self.disk.used_bytes(path)
+    }
     fn is_real(&self) -> bool {
         self.disk.is_real()
     }

@@ -56,6 +56,34 @@ fn full_disk_blocks_appends_until_space_is_freed() {
     assert_eq!(open(&disk.crash(Crash::LoseUnsynced)).unwrap().all_entries(), written);
 }
 
+#[test]
+fn log_is_low_on_space_before_it_is_full() {
+    let disk = new_disk();
+    let mut log = open(&disk).unwrap();
+    log.sync().unwrap();
+    disk.set_capacity(Some(used_bytes(&disk) + SMALL_SEGMENT / 2));
+    let mut last = 0;
+    while !log.engine.usage().is_low_on_space {
+        last += 1;
+        log.storage.append(&[sized_entry(last, 1, 300)]).unwrap();
+        log.sync().unwrap();
+    }
+    assert!(last * 300 > SMALL_SEGMENT / 3, "only {last} entries fit");
+
+    // A restart finds the same state, and has room for an election.
+    let disk = disk.crash(Crash::LoseUnsynced);
+    let mut log = open(&disk).unwrap();
+    log.storage.save_meta(b"vote").unwrap();
+    log.sync().unwrap();
+    log.storage.append(&[sized_entry(last + 1, 2, 100)]).unwrap();
+    log.sync().unwrap();
+    assert!(log.engine.usage().is_low_on_space);
+
+    disk.set_capacity(None);
+    log.engine.maintain().unwrap();
+    assert!(!log.engine.usage().is_low_on_space);
+}
+
 /// If the disk fills up during an append that spans segments, a prefix of the entries is appended.
 #[test]
 fn resumes_partial_append_after_full_disk() {

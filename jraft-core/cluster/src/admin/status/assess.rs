@@ -16,7 +16,7 @@ use crate::admin::survey::Survey;
 use crate::directory::Directory;
 use crate::error::{Error, Result, list};
 use crate::links::BrokenLinks;
-use crate::placement::{Assignment, Group, Machine, Placement};
+use crate::placement::{Assignment, Group, Machine, Placement, Space};
 use crate::protocol::{Event, RecentEvents, Report, call};
 
 /// The number of shards per machine with which a cluster can be balanced well.
@@ -83,21 +83,20 @@ async fn fetch_events(directory: &Directory, status: &ClusterStatus) -> Vec<Even
 impl ClusterStatus {
     pub(in crate::admin) fn new(survey: &Survey) -> Self {
         let placement = &*survey.placement;
+        let space = survey.space();
         let mut status = Self {
             name: placement.name.clone(),
             settings: placement.settings,
-            is_balanced: placement.is_balanced(),
-            warnings: warnings(survey),
+            is_balanced: placement.is_balanced(&space),
+            warnings: warnings(survey, &space),
             ..Self::default()
         };
         let links = BrokenLinks::new(survey.machines.values().flatten());
         let mut of_machines = findings::of_links(&links);
         for (address, machine) in &placement.machines {
-            status.machines.push(MachineStatus::new(
-                address,
-                machine,
-                survey.machines[address].as_deref().ok(),
-            ));
+            let machine =
+                MachineStatus::new(address, machine, survey.machines[address].as_deref().ok());
+            status.machines.push(MachineStatus { down_for: survey.down_for(address), ..machine });
             of_machines.extend(findings::of_machine(survey, address));
         }
 
@@ -124,6 +123,7 @@ impl ClusterStatus {
 
         findings::remove_consequences(placement, &mut of_groups, &of_machines);
         of_groups.append(&mut of_machines);
+        of_groups.extend(findings::of_space(placement, &space));
         status.set_problems(&of_groups);
         status.set_versions(survey);
         status
@@ -262,9 +262,6 @@ fn describe_migration(groups: &[GroupStatus], active: u32) -> String {
 impl GroupStatus {
     fn new(survey: &Survey, group: Group, assignment: &Assignment, findings: &[Finding]) -> Self {
         let reached = survey.replicas(group).map(|replica| replica.active_app_version).max();
-        let joining =
-            assignment.joining.iter().filter_map(|machine| survey.replica(group, machine));
-        let transfers = joining.filter_map(|replica| replica.status.snapshot_progress);
         Self {
             group,
             verdict: findings.iter().map(|finding| finding.severity).max().unwrap_or_default(),
@@ -275,7 +272,10 @@ impl GroupStatus {
             replicas: assignment.replicas.clone(),
             joining: assignment.joining.clone(),
             leaving: assignment.leaving.clone(),
-            copied_bytes: transfers.map(|transfer| transfer.bytes).sum(),
+            transfers: survey
+                .replicas(group)
+                .flat_map(|replica| replica.transfers.clone())
+                .collect(),
         }
     }
 }
@@ -295,6 +295,7 @@ impl MachineStatus {
             version: report.map(|report| report.library_version.clone()),
             database_engine: None,
             uptime: report.map(|report| report.health.uptime),
+            down_for: None,
             disk: report.and_then(|report| report.health.disk_usage),
             problem: None,
             needed_by: Vec::new(),
@@ -334,7 +335,7 @@ fn needed_machines<'a>(
     needed
 }
 
-fn warnings(survey: &Survey) -> Vec<String> {
+fn warnings(survey: &Survey, space: &Space) -> Vec<String> {
     let placement = &survey.placement;
     let mut machines_by_warning = BTreeMap::<_, Vec<_>>::new();
     for address in placement.machines.keys() {
@@ -352,7 +353,30 @@ fn warnings(survey: &Survey) -> Vec<String> {
     }
     warnings.extend(zones_warning(placement));
     warnings.extend(too_few_shards_warning(placement));
+    warnings.extend(spare_room_warning(placement, space));
     warnings
+}
+
+/// Warns if the other machines lack the space to rebuild the replicas of one.
+fn spare_room_warning(placement: &Placement, space: &Space) -> Option<String> {
+    // What fits nowhere even now is a problem of its own.
+    if placement.shortfall(space, /* leaving */ &[]).is_some() {
+        return None;
+    }
+    let mut shortfalls = Vec::new();
+    for machine in placement.machines.keys().filter(|machine| placement.is_active(machine)) {
+        let shortfall = placement.shortfall(space, std::slice::from_ref(machine));
+        shortfalls.extend(shortfall.map(|shortfall| (machine, shortfall)));
+    }
+    let (worst, shortfall) = shortfalls.iter().max_by_key(|(_, shortfall)| shortfall.bytes)?;
+    let which = match shortfalls.len() {
+        1 => worst.to_string(),
+        count => format!("any of {count} machines, such as {worst},"),
+    };
+    Some(format!(
+        "the loss of {which} could not be repaired for lack of space: {shortfall}. Add a machine, \
+         or enlarge the disks"
+    ))
 }
 
 /// Warns if only some machines have a zone, or if all have the same.

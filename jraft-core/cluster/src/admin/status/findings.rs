@@ -7,16 +7,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jraft_core::PeerId;
-use jraft_core::internal::health::{self, GroupHealth};
+use jraft_core::internal::health::{self, GroupHealth, format_bytes};
 use jraft_core::members::Endpoint;
 use jraft_core::status::{NodeReport, ProblemKind, Verdict};
 
-use super::problem::{Finding, format_bytes};
+use super::problem::Finding;
 use crate::admin::readdress::plan_completion;
 use crate::admin::survey::Survey;
 use crate::error::list;
 use crate::links::BrokenLinks;
-use crate::placement::{Assignment, Group, Origin, Placement};
+use crate::placement::{Assignment, Group, Origin, Placement, Space};
 use crate::protocol::{ReplicaState, Report};
 
 impl From<health::Problem> for Finding {
@@ -92,6 +92,16 @@ fn own_fault(Report { address, version, health, .. }: &Report) -> Option<Finding
         return None;
     };
     Some(Finding::of_machine(kind, address, detail))
+}
+
+/// Returns one finding for each shard that needs a replica for which no machine has room.
+pub(super) fn of_space(placement: &Placement, space: &Space) -> Vec<Finding> {
+    let Some(shortfall) = placement.shortfall(space, /* leaving */ &[]) else { return Vec::new() };
+    let finding = |group: &Group| Finding {
+        group: Some(*group),
+        ..Finding::new(ProblemKind::NoRoom, Verdict::AtRisk, shortfall.to_string())
+    };
+    shortfall.groups.iter().map(finding).collect()
 }
 
 /// Returns one finding for each broken link of the machines that probably cause them.

@@ -20,5 +20,4 @@ pub(super) use self::assess::collect;
 pub use self::metrics::describe_metrics;
 pub use self::model::{ClusterStatus, GroupStatus, MachineStatus};
 pub(crate) use self::monitor::Monitor;
-pub use self::page::format_uptime;
-pub use self::problem::{Problem, format_bytes};
+pub use self::problem::Problem;

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jraft_core::GroupId;
+use jraft_core::internal::health::{TransferTable, format_seconds};
 use jraft_core::members::Endpoint;
-use jraft_core::status::{ProblemKind, Verdict};
+use jraft_core::status::{ProblemKind, TransferReport, Verdict};
 use serde::Serialize;
 
 use super::problem::Problem;
@@ -32,7 +33,7 @@ pub struct ClusterStatus {
     pub can_roll_back: bool,
     /// Explains `can_roll_back`, and names the machines for which an upgrade waits.
     pub rollback: String,
-    /// Whether no replica is moving or needs to move.
+    /// Whether no replica is moving, or needs to move and has room to.
     pub is_balanced: bool,
     /// Each cause once, the most severe first. Empty if the cluster is healthy.
     pub problems: Vec<Problem>,
@@ -72,6 +73,8 @@ pub struct MachineStatus {
     pub database_engine: Option<String>,
     /// The time since its start, if it has responded.
     pub uptime: Option<Duration>,
+    /// For how long it has not responded, as far as the machine that has run longest has seen.
+    pub down_for: Option<Duration>,
     /// The size of its data and of its disk, once it has measured them.
     pub disk: Option<DiskUsage>,
     /// The kind of the first problem that names it.
@@ -102,8 +105,8 @@ pub struct GroupStatus {
     pub joining: BTreeSet<Endpoint>,
     /// The machines from which it is moving.
     pub leaving: BTreeSet<Endpoint>,
-    /// The bytes of its snapshot that the joining machines have received so far.
-    pub copied_bytes: u64,
+    /// The snapshots that its replicas are sending: for a repair, a move or a backup.
+    pub transfers: Vec<TransferReport>,
 }
 
 impl ClusterStatus {
@@ -125,6 +128,15 @@ impl ClusterStatus {
     /// Returns the groups whose replicas are moving.
     pub fn moves(&self) -> impl Iterator<Item = &GroupStatus> {
         self.groups.iter().filter(|group| group.is_moving())
+    }
+
+    /// Returns the transfers that `jraft-admin` and the status page list.
+    #[doc(hidden)]
+    pub fn transfer_table(&self) -> TransferTable<'_> {
+        let groups = self.groups.iter().filter(|status| !status.transfers.is_empty());
+        TransferTable::new(
+            groups.map(|status| (&status.name, status.group.to_string(), &*status.transfers)),
+        )
     }
 
     /// Describes the settings and the application version, in one sentence each.
@@ -174,12 +186,13 @@ impl ClusterStatus {
 }
 
 impl MachineStatus {
-    /// Describes the machine in a few words, such as `up` or `disk stalled, draining`.
+    /// Describes the machine in a few words, such as `down for 40 s` or `disk stalled, draining`.
     pub fn state(&self) -> String {
-        let health = match self.problem {
-            None => "up".to_owned(),
-            Some(ProblemKind::NotRunning) => "starting".to_owned(),
-            Some(kind) => kind.name().replace('_', " "),
+        let health = match (self.problem, self.down_for) {
+            (None, _) => "up".to_owned(),
+            (Some(ProblemKind::Down), Some(time)) => format!("down for {}", format_seconds(time)),
+            (Some(ProblemKind::NotRunning), _) => "starting".to_owned(),
+            (Some(kind), _) => kind.name().replace('_', " "),
         };
         if self.is_draining { health + ", draining" } else { health }
     }

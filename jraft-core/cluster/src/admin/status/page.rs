@@ -2,13 +2,13 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use jraft_core::internal::health::format_duration;
+use jraft_core::internal::health::{format_bytes, format_seconds};
 use jraft_core::members::Endpoint;
 use jraft_core::status::Verdict;
 use maud::{Markup, html};
 
 use super::model::{ClusterStatus, GroupStatus, MachineStatus};
-use super::problem::{Problem, format_bytes};
+use super::problem::Problem;
 use crate::error::list;
 use crate::protocol::{DiskUsage, Event};
 
@@ -31,6 +31,7 @@ pub(super) fn render(status: &ClusterStatus, observer: Option<&Endpoint>) -> Mar
         section #problems { (problems(status)) }
         section #machines { (machines(&status.machines)) }
         section #shards { @if is_created { (shards(status)) } }
+        section #transfers { (status.transfer_table()) }
         section #moves { (moves(status)) }
         section #events { (events(&status.events)) }
     }
@@ -107,7 +108,7 @@ fn machines(machines: &[MachineStatus]) -> Markup {
                 th.wide scope="col" { "Version" }
                 th.number.wide scope="col" { "Uptime" }
                 th.number scope="col" { "Shards" }
-                @for name in ["Leaders", "Data", "Free disk"] {
+                @for name in ["Leaders", "Used of usable space"] {
                     th.number.wide scope="col" { (name) }
                 }
             } }
@@ -122,7 +123,7 @@ fn machine(machine: &MachineStatus) -> Markup {
         Some(_) if machine.is_up => Verdict::AtRisk,
         Some(_) => Verdict::Unavailable,
     };
-    let uptime = machine.uptime.map(format_uptime);
+    let uptime = machine.uptime.map(format_seconds);
     html! {
         tr {
             th scope="row" title=(machine.metadata) { (machine.address) }
@@ -136,26 +137,21 @@ fn machine(machine: &MachineStatus) -> Markup {
             td.number.wide { (uptime.unwrap_or_default()) }
             td.number { (machine.shards) }
             td.number.wide { (machine.leaders) }
-            td.number.wide { @if let Some(disk) = machine.disk { (format_bytes(disk.data_bytes)) } }
-            td.number.wide { @if let Some(disk) = machine.disk { (free_space(disk)) } }
+            td.number.wide { @if let Some(disk) = machine.disk { (used_space(disk)) } }
         }
     }
 }
 
-/// Formats an uptime in seconds or a larger unit.
-pub fn format_uptime(uptime: Duration) -> String {
-    match uptime.as_secs() {
-        seconds @ ..10 => format!("{seconds} s"),
-        _ => format_duration(uptime),
-    }
-}
-
-fn free_space(disk: DiskUsage) -> Markup {
-    let percent = (100.0 * disk.free_bytes as f64 / disk.total_bytes.max(1) as f64).round();
-    let title = format!("{percent} % of {} is free", format_bytes(disk.total_bytes));
+fn used_space(disk: DiskUsage) -> Markup {
+    let percent = (100.0 * disk.data_bytes as f64 / disk.usable_bytes.max(1) as f64).round();
+    let title = format!(
+        "{percent} % of the space above the reserve is used. {} of {} are free",
+        format_bytes(disk.free_bytes),
+        format_bytes(disk.total_bytes)
+    );
     html! {
-        (format_bytes(disk.free_bytes))
-        meter value=(percent) max="100" low="10" high="20" optimum="100" title=(title) {}
+        (format_bytes(disk.data_bytes)) " of " (format_bytes(disk.usable_bytes))
+        meter value=(percent) max="100" low="75" high="90" optimum="0" title=(title) {}
     }
 }
 
@@ -194,13 +190,11 @@ fn moves(status: &ClusterStatus) -> Markup {
             table aria-label="Moves" {
                 thead { tr {
                     @for name in ["Group", "From", "To"] { th scope="col" { (name) } }
-                    th.number scope="col" { "Copied" }
                 } }
                 tbody { @for group in status.moves().take(MAX_LISTED_MOVES) { tr {
                     td { a href={ "?group=" (group.name) } { (group.group) } }
                     td.address { (list(&group.leaving)) }
                     td.address { (list(&group.joining)) }
-                    td.number { (format_bytes(group.copied_bytes)) }
                 } } }
             }
         }

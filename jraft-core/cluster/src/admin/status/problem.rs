@@ -143,7 +143,8 @@ fn summarize(kind: ProblemKind, machines: &[Endpoint], groups: &[Group]) -> Stri
         ProblemKind::Blocked => format!("{machines} {is} blocked in {groups}"),
         ProblemKind::NotRunning if groups.is_empty() => format!("{machines} {is} starting"),
         ProblemKind::NotRunning => format!("{machines} {has} not started {groups}"),
-        ProblemKind::NoData => format!("{machines} {has} lost the data of {groups}"),
+        ProblemKind::NoData => format!("{machines} {has} no complete copy of {groups}"),
+        ProblemKind::NoRoom => format!("no machine has room for another replica of {groups}"),
         ProblemKind::TooFewReplicas => format!("too few replicas of {groups}"),
         ProblemKind::QuorumInZone => format!("the loss of one zone would stop {groups}"),
         ProblemKind::CertificateExpires => {
@@ -173,7 +174,7 @@ const fn advice(kind: ProblemKind, is_quorum_lost: bool) -> &'static str {
              see `cluster recover --help`."
         }
         ProblemKind::NoProgress => {
-            "Repair the machines of these shards. `status --group N` shows each replica of shard N."
+            "Repair the machines of these shards, or give them space. `status --group N` shows each replica of shard N."
         }
         ProblemKind::Halted => {
             "Restart the machines with a fixed binary, one at a time. See \
@@ -199,19 +200,14 @@ const fn advice(kind: ProblemKind, is_quorum_lost: bool) -> &'static str {
         ProblemKind::TooFewReplicas => {
             "Start more machines, unless replicas are moving, or this is for development."
         }
+        ProblemKind::NoRoom => {
+            "Add a machine, enlarge a disk, or delete data. `cluster drain --cancel` keeps a \
+             draining machine."
+        }
         ProblemKind::QuorumInZone => {
             "Run machines in at least three zones. The replicas then spread by themselves."
         }
         ProblemKind::CertificateExpires => "Replace the certificate file. No restart is needed.",
         _ => "This is normal after a restart. If it lasts, see the log of that machine.",
     }
-}
-
-/// Formats a size with a binary unit, such as `1.5 GiB`.
-pub fn format_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    let power = bytes.max(1).ilog(1024);
-    let value = bytes as f64 / 1024_u64.pow(power) as f64;
-    let decimals = usize::from(power > 0 && value < 10.0);
-    format!("{value:.decimals$} {}", UNITS[power as usize])
 }

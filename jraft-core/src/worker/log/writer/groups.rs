@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use jraft_consensus::event::Event;
+use jraft_consensus::event::{DiskUser, Event};
 use jraft_spi::storage::{OpenedLog, RaftMeta, StorageError};
 use jraft_spi::{GroupId, sim_point};
 
@@ -82,6 +82,9 @@ impl LogWorker {
         if let Err(error) = self.check_not_failed() {
             inbox.send(Event::Failed(storage_error_status(&error)));
         }
+        if self.is_low_on_space {
+            inbox.send(Event::LowSpace(DiskUser::Log, true));
+        }
         if let Some(group) = self.groups.get_mut(&slot) {
             group.inbox = Some(inbox);
         }
@@ -118,11 +121,20 @@ impl LogWorker {
             return;
         }
         let usage = self.engine.usage();
+        self.report_low_space(usage.is_low_on_space);
         for group in self.groups.values_mut().filter(|group| group.inbox.is_some()) {
             let share = group.budget.share(usage.groups, usage.live_bytes);
             if group.share != share {
                 group.share = share;
                 group.notify(Event::LogShare(share));
+            }
+        }
+    }
+
+    pub(super) fn report_low_space(&mut self, is_low: bool) {
+        if std::mem::replace(&mut self.is_low_on_space, is_low) != is_low {
+            for group in self.groups.values() {
+                group.notify(Event::LowSpace(DiskUser::Log, is_low));
             }
         }
     }

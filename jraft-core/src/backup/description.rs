@@ -1,0 +1,106 @@
+//! Records when and how a backup was taken.
+
+use std::path::{Path, PathBuf};
+use std::{fmt, io};
+
+use jraft_spi::env::Env;
+use serde::{Deserialize, Serialize};
+
+use super::BackupError;
+use crate::command::app_version_in;
+use crate::service::Runtime;
+use crate::service::backup_dir::{Disk, with_path};
+use crate::state_machine::LIBRARY_STATE_FILE;
+
+/// The file in the backup of a group. A restore ignores it.
+const MANIFEST: &str = "jraft.manifest.json";
+const MAX_MANIFEST_BYTES: u64 = 1 << 20;
+/// More than the library's state can take.
+const MAX_LIBRARY_STATE_BYTES: u64 = 1 << 32;
+
+/// When and how a backup was taken. `Display` prints this in one line.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Description {
+    /// When the state was captured, by the clock of the program that took the backup. The format is
+    /// that of RFC 3339, as in `2027-01-04T19:16:26Z`.
+    pub taken_at: String,
+    /// Which writes the backup has.
+    pub kind: BackupKind,
+    /// The application version that the data has reached. No older binary can restore it. `None`
+    /// for a `StateMachine`.
+    pub app_version: Option<u32>,
+    /// The groups, or the directories of the shards, that were copied without a quorum.
+    pub without_quorum: Vec<String>,
+}
+
+/// Which writes a backup has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum BackupKind {
+    /// Every write that was acknowledged before it was taken, in all groups as of one instant.
+    OneInstant,
+    /// Some groups are the newest copy on a running member, and may lack their latest writes.
+    WithoutQuorum,
+    /// Each group is the newest copy in the directories of stopped members. It may lack its latest
+    /// writes, and is as old as the stop of its member.
+    Stopped,
+}
+
+impl Description {
+    /// Describes a backup whose state is captured now.
+    pub(super) fn new(kind: BackupKind, env: &Env) -> Self {
+        let taken_at = humantime::format_rfc3339_seconds(env.clock.wall()).to_string();
+        Self { taken_at, kind, app_version: None, without_quorum: Vec::new() }
+    }
+
+    /// Adds the version of the backup of a group in `dir`, and stores the result there.
+    pub(super) fn store(mut self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        let library_state = dir.join(LIBRARY_STATE_FILE);
+        if disk.exists(&library_state)? {
+            let bytes = disk.read_file(&library_state, MAX_LIBRARY_STATE_BYTES);
+            let version = app_version_in(&bytes.map_err(io::Error::other)?);
+            self.app_version = self.app_version.max(version);
+        }
+        let json = serde_json::to_vec_pretty(&self)?;
+        disk.replace_file(&dir.join(MANIFEST), &json).map_err(io::Error::other)
+    }
+}
+
+impl fmt::Display for Description {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "taken at {}, ", self.taken_at)?;
+        match self.kind {
+            BackupKind::OneInstant => f.write_str("as of one instant")?,
+            BackupKind::WithoutQuorum => {
+                write!(f, "without a quorum of {}", self.without_quorum.join(", "))?;
+            }
+            BackupKind::Stopped => f.write_str("from stopped processes")?,
+        }
+        match self.app_version {
+            Some(version) => write!(f, ", with app version {version}"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns when and how the backup of a group in `dir` was taken. Returns `None` for a copied
+/// snapshot or a converted database, which do not record that.
+///
+/// # Errors
+/// Fails if the record cannot be read, or is corrupt.
+pub async fn describe(
+    runtime: &Runtime,
+    dir: impl Into<PathBuf>,
+) -> Result<Option<Description>, BackupError> {
+    let path = dir.into().join(MANIFEST);
+    let read = move |disk: &dyn Disk| {
+        if !disk.exists(&path).map_err(|error| with_path(&error, &path))? {
+            return Ok(None);
+        }
+        let json = disk.read_file(&path, MAX_MANIFEST_BYTES)?;
+        Ok(serde_json::from_slice(&json).map_err(|error| with_path(&error.into(), &path))?)
+    };
+    runtime.with_disk(read).await?
+}
