@@ -33,6 +33,7 @@ impl<S: Sharded> World<S> {
         }
         let replace_after = Duration::from_secs(self.rng.within(10, 20));
         self.set_replace_after(Some(replace_after))?;
+        self.limit_disks_at_random()?;
 
         let mut faults = Vec::new();
         for _ in 0..self.rng.choose(&[1, 2, 2, 3]) {

@@ -2,9 +2,10 @@
 //!
 //! `world` has the processes, and `operator`, `lasting_faults`, `restore` and `disaster` the
 //! episodes of a run. The checks that apply at all times are in `histories`, for Raft, and in
-//! `observer` and `outages`, for the cluster.
+//! `observer`, `outages` and `disks`, for the cluster.
 
 mod disaster;
+mod disks;
 pub(crate) mod histories;
 mod lasting_faults;
 mod observer;

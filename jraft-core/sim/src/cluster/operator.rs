@@ -26,11 +26,12 @@ impl<S: Sharded> World<S> {
                 _ if episode == 1 => self.restore_random_backup()?,
                 _ if episode == 2 => self.lasting_faults()?,
                 0 if self.members.len() < 7 => {
+                    self.limit_disks_at_random()?;
                     self.inject_faults();
                     self.join();
                 }
                 0 | 1 => self.drain_random()?,
-                2 => self.wipe_random(),
+                2 => self.wipe_random()?,
                 3 => self.lasting_faults()?,
                 4 => self.outage()?,
                 _ => self.disaster()?,
@@ -132,6 +133,7 @@ impl<S: Sharded> World<S> {
     }
 
     fn drain_random(&mut self) -> Check {
+        self.limit_disks_at_random()?;
         let node = self.dismiss_random();
         if self.rng.chance(300) {
             self.crash(node);
@@ -173,11 +175,13 @@ impl<S: Sharded> World<S> {
             .any(|(path, _)| path.extension() == Some("wal".as_ref()))
     }
 
-    fn wipe_random(&mut self) {
+    fn wipe_random(&mut self) -> Check {
+        self.limit_disks_at_random()?;
         let node = self.rng.choose(&self.members);
         self.wipe(node);
         self.start(node);
         self.inject_faults();
+        Ok(())
     }
 
     pub(super) fn set_replace_after(&mut self, time: Option<Duration>) -> Check {
@@ -269,7 +273,8 @@ impl<S: Sharded> World<S> {
                 && status.is_balanced
                 && status.machines.len() == self.members.len()
                 && replicas == status.groups.len() * self.settings.replicas
-                && self.now() > self.faults_until + Duration::from_secs(3);
+                && self.now()
+                    > self.faults_until.max(self.disk_limits.until) + Duration::from_secs(3);
         if has_converged { Ok(()) } else { Err(format!("{replicas} replicas run; {status:?}")) }
     }
 

@@ -24,6 +24,9 @@ use crate::failure::{report_dir, test_name};
 ///
 /// If a shard stays unavailable, the status must say so (`truthful_status`).
 ///
+/// In some episodes the disks are almost full, and each database counts as some GiB. No move may
+/// then leave its target so little space that shards reject writes (`room_for_moves`).
+///
 /// With an even seed, the machines and clients use the real bolt transport on simulated TCP
 /// connections. With an odd seed, they exchange messages without encoding them, which is faster.
 ///

@@ -442,6 +442,62 @@ fn machine_with_full_disk_can_be_drained() {
 }
 
 #[test]
+fn reports_disk_without_its_reserve() {
+    let violation = violation(1, |world| {
+        world.create(3, 1)?;
+        world.limit_disks([0; _], Duration::from_secs(60))?;
+        (0..3).for_each(|node| world.shrink_disk(node));
+        world.sleep_ms(100, 100)
+    });
+    assert!(violation.starts_with("room_for_moves: "), "{violation}");
+}
+
+#[test]
+fn pending_call_ends_once_its_shard_counts_as_down() {
+    run(1, |world| {
+        world.create(3, 1)?;
+        world.crash(1);
+        world.crash(2);
+        let lost_at = world.now();
+        world.sleep_ms(9000, 9000)?;
+        let shard = world.client().shard(0);
+        world.block_on(async move { shard.propose(1).await })?.unwrap_err();
+        // Its own timeout would end it after 19 s.
+        assert!(world.now() - lost_at < Duration::from_secs(15), "{:?}", world.now() - lost_at);
+
+        let down_for = world.status()?.machines[1].down_for.unwrap();
+        assert!(down_for.abs_diff(world.now() - lost_at) < Duration::from_secs(5), "{down_for:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn cancelled_drain_keeps_its_machine() {
+    run(1, |world| {
+        world.create(4, 4)?;
+        // No replica can move to a machine that is down.
+        world.crash(1);
+        world.sleep_ms(5000, 5000)?;
+        let machines = [address(0)];
+        let drain_and_cancel = async move |admin: jraft_cluster::admin::Admin| {
+            let cancel = async {
+                while !admin.status().await?.machines[0].is_draining {}
+                admin.cancel_drain(&machines).await
+            };
+            tokio::join!(biased; admin.drain(&machines), cancel)
+        };
+        let (drained, cancelled) = world.admin(drain_and_cancel)?;
+        cancelled.unwrap();
+        assert_eq!(drained.unwrap_err().to_string(), "the drain of m0:1 was cancelled");
+
+        world.start(1);
+        world.converge()?;
+        assert_eq!(world.status()?.machines[0].shards, 3);
+        Ok(())
+    });
+}
+
+#[test]
 fn recovers_from_two_of_four_machines() {
     run(1, |world| {
         world.create(4, 4)?;

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::sync::RwLock;
 
+use super::disks::{DiskLimits, RESERVE_BYTES};
 use super::histories::Histories;
 use super::observer::Observer;
 use super::outages::Outages;
@@ -105,6 +106,7 @@ pub(super) struct World<S: Sharded> {
     pub(super) remote_client: Option<ClusterClient<S::Api>>,
     pub(super) observer: Observer,
     pub(super) outages: Outages,
+    pub(super) disk_limits: DiskLimits,
     /// The machines that run for only one tick per second.
     pub(super) slow: Vec<usize>,
     histories: Arc<Histories>,
@@ -139,6 +141,7 @@ impl<S: Sharded> World<S> {
             remote_client: None,
             observer: Observer::default(),
             outages: Outages::default(),
+            disk_limits: DiskLimits::default(),
             slow: Vec::new(),
             losses: Vec::new(),
             steps: Vec::new(),
@@ -174,6 +177,7 @@ impl<S: Sharded> World<S> {
             return;
         }
         self.note(format_args!("start m{node}"));
+        self.update_disk(node);
         let runtime = self.start_runtime(node);
         let run_client = self.client_task();
 
@@ -284,6 +288,7 @@ impl<S: Sharded> World<S> {
         }
 
         self.handle_exits()?;
+        self.check_disks()?;
         let mut statuses = Vec::new();
         for (number, machine) in self.machines.iter().enumerate() {
             for member in machine.runtime.iter().flat_map(Runtime::nodes) {
@@ -365,7 +370,7 @@ impl<S: Sharded> Drop for World<S> {
 
 fn options() -> NodeOptions {
     let mut options = options_with_short_log();
-    options.runtime.min_free_disk_bytes = 0;
+    options.runtime.min_free_disk_bytes = RESERVE_BYTES.cast_signed();
     // A store measures this in real time, which must not affect a run.
     options.evaluation_timeout_ms = 3_600_000;
     options
