@@ -4,8 +4,10 @@
 It needs Playwright, Linux, and ports 25000 to 25299 on loopback.
 """
 import argparse
+import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -29,17 +31,24 @@ class Cluster:
     def __init__(self, args, processes, directory, page):
         self.args, self.processes, self.directory, self.page = args, processes, directory, page
 
-    def start(self, *machines):
+    def start(self, *machines, options=()):
         for machine in machines:
             self.processes.start(machine, [
                 self.args.programs / "jraft-kv", "serve", f"--data={self.directory}/{machine}",
                 f"--raft=127.0.0.1:{25000 + machine}", f"--status=127.0.0.1:{25100 + machine}",
                 f"--listen=127.0.0.1:{25200 + machine}", f"--seeds={SEED}",
-                f"--zone=eu-{'abc'[machine % 3]}"])
+                f"--zone=eu-{'abc'[machine % 3]}", *options])
 
     def admin(self, line):
         command = [self.args.programs / "jraft-admin", SEED, *line.split()]
         subprocess.run(command, check=True, capture_output=True, timeout=600)
+
+    def fill(self, mib):
+        value = b"x" * (64 << 10)
+        with socket.create_connection(("127.0.0.1", 25200)) as client, client.makefile("rb") as replies:
+            for key in range(16 * mib):
+                client.sendall(b"*3\r\n$3\r\nSET\r\n$6\r\n%06d\r\n$65536\r\n%s\r\n" % (key, value))
+                assert replies.readline() == b"+OK\r\n"
 
     def open(self):
         """Loads the page once. From then on, it must update itself."""
@@ -99,12 +108,26 @@ def outage(cluster):
     cluster.expect("#problems", "127.0.0.1:25004, 127.0.0.1:25005 are down")
     cluster.expect("#events", "127.0.0.1:25005 is unreachable")
     cluster.expect_count("#problems li", 2)
+    cluster.expect("#machines", "down for")
     cluster.screenshot("outage")
 
     cluster.processes[5].send_signal(signal.SIGCONT)
     cluster.start(4)
     cluster.expect("#summary", "Healthy.")
     cluster.expect("#events", "127.0.0.1:25004 has returned")
+
+
+def transfers(cluster):
+    cluster.start(0, 1, 2)
+    cluster.admin("cluster init --shards=4")
+    cluster.open()
+    cluster.expect_count("a.shard.healthy", 4)
+    cluster.fill(mib=64)
+    cluster.processes.stop(2)
+    shutil.rmtree(f"{cluster.directory}/2")
+    cluster.start(2, options=["--set=snapshot_bytes_per_sec=1000000"])
+    cluster.expect("#transfers", re.compile(r"repair.*[5-9]\.\d MiB of \d+ MiB"))
+    cluster.screenshot("transfers")
 
 
 def many_shards(cluster):
@@ -129,7 +152,7 @@ def main():
     with sync_playwright() as playwright:
         program = shutil.which("chromium") or shutil.which("google-chrome")
         browser = playwright.chromium.launch(executable_path=program, args=["--no-proxy-server"])
-        for scenario in one_shard, outage, many_shards:
+        for scenario in one_shard, outage, transfers, many_shards:
             name, page, messages = scenario.__name__, browser.new_page(), []
             page.on("pageerror", lambda error: messages.append(str(error)))
             page.on("console", lambda message: messages.append(message.text))

@@ -84,7 +84,8 @@ fn backup_fails_before_a_write_does<S: Table>() {
     leader.propose(Command::Fill(LARGE_BYTES)).unwrap();
 
     let stall = || {
-        disk.set_external_files(BTreeMap::from([("/changed rows".into(), RESERVE_BYTES)]));
+        let held_bytes = RESERVE_BYTES + RESERVE_BYTES / 6;
+        disk.set_external_files(BTreeMap::from([("/changed rows".into(), held_bytes)]));
         wait_until(|| {
             leader.propose(put("during the backup", "")).unwrap();
             transfer_of(leader.node()).is_none()

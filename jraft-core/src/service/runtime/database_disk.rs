@@ -4,9 +4,9 @@
 //! commands may be rejected (`jraft_consensus::health::low_space`). Transfers must not cause that:
 //!
 //! 1. A spill file or a downloaded copy is written only if all of it fits above the reserve.
-//! 2. If the reserve is reached nevertheless, the backups are ended, which frees their space.
-//! 3. Transfers may use a quarter of the reserve before the disk counts as low, because the space
+//! 2. Transfers may use a quarter of the reserve before the disk counts as low, because the space
 //!    that they hold returns. This lasts for a while after their end, until the store has noticed.
+//! 3. Once half of that is used, the backups are ended, which frees their space.
 
 use std::any::Any;
 use std::io;
@@ -120,7 +120,7 @@ impl Directory {
         Arc::strong_count(&self.transfers) > 1
     }
 
-    /// Returns the space that transfers may fill. The margin keeps them from ending a backup.
+    /// Returns the space that transfers may fill. The margin is for the clients meanwhile.
     fn spare_bytes(&self) -> u64 {
         let Ok(space) = self.disk_space() else { return 0 };
         let margin = (space.min_free_bytes / 8).max(8 << 20);
@@ -165,7 +165,7 @@ impl Directory {
                 node.inbox.send(Event::LowSpace(DiskUser::Database, space.is_low))
             });
         }
-        if self.has_transfer() && space.free_bytes < space.min_free_bytes {
+        if self.has_transfer() && space.free_bytes < space.min_free_bytes / 8 * 7 {
             for snapshots in nodes().filter_map(|node| node.storage.snapshots.clone()) {
                 // Ending a backup does not help a disk that was low without it.
                 if was_low {

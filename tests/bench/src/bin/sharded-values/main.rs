@@ -3,15 +3,18 @@
 #![allow(clippy::disallowed_methods, reason = "the load runs in real time")]
 
 mod app;
+mod group;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::{Parser, Subcommand};
 use futures_util::future::join_all;
 use jraft_cluster::cli::MachineArgs;
 use jraft_cluster::placement::slot_of;
 use jraft_cluster::{BoxError, ClusterClient};
+use jraft_core::client::GroupClient;
 use jraft_db::rows::Rows;
 use jraft_db::sqlite::Sqlite;
 use serde::Serialize;
@@ -22,10 +25,20 @@ use self::app::{Command, Totals, Values, ValuesApi, first_key};
 
 const VALUE_BYTES: usize = 900;
 const CALLERS: usize = 256;
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A sharded table of values of 900 bytes
+/// A table of values of 900 bytes
 #[derive(Parser)]
-enum Cli {
+struct Cli {
+    /// Use a single group instead of a sharded cluster
+    #[arg(long)]
+    single_group: bool,
+    #[command(subcommand)]
+    task: Task,
+}
+
+#[derive(Subcommand)]
+enum Task {
     /// Run a machine on the rows store
     Rows(Box<MachineArgs>),
     /// Run a machine on SQLite
@@ -45,38 +58,73 @@ struct Statistics {
     longest_ms: u64,
 }
 
+enum Client {
+    Cluster(ClusterClient<ValuesApi>),
+    Group(GroupClient<ValuesApi>),
+}
+
 struct Load {
-    client: ClusterClient<ValuesApi>,
+    client: Client,
     statistics: RefCell<Statistics>,
+    /// When each pending write started, by row.
+    pending: RefCell<BTreeMap<u64, Instant>>,
     is_stopping: Cell<bool>,
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), BoxError> {
-    match Cli::parse() {
-        Cli::Rows(args) => args.run::<Values<Rows>>("values").await?,
-        Cli::Sqlite(args) => args.run::<Values<Sqlite>>("values").await?,
-        Cli::Load { seeds, rows, writes_per_sec } => {
-            let client = connect(&seeds).await?;
-            let load =
-                Load { client, statistics: RefCell::default(), is_stopping: Cell::new(false) };
+    let Cli { single_group, task } = Cli::parse();
+    match task {
+        Task::Rows(args) if single_group => group::run_member::<Rows>(&args).await?,
+        Task::Sqlite(args) if single_group => group::run_member::<Sqlite>(&args).await?,
+        Task::Rows(args) => args.run::<Values<Rows>>("values").await?,
+        Task::Sqlite(args) => args.run::<Values<Sqlite>>("values").await?,
+        Task::Load { seeds, rows, writes_per_sec } => {
+            let client = Client::connect(&seeds, single_group).await?;
+            let load = Load {
+                client,
+                statistics: RefCell::default(),
+                pending: RefCell::default(),
+                is_stopping: Cell::new(false),
+            };
             println!("{}", json!(load.run(rows, writes_per_sec).await));
         }
-        Cli::Totals { seeds } => {
-            let mut totals = Totals::default();
-            for shard in connect(&seeds).await?.shards() {
-                let Totals { rows, sum } = shard.query(()).await?;
-                totals.rows += rows;
-                totals.sum += sum;
-            }
-            println!("{}", json!(totals));
+        Task::Totals { seeds } => {
+            let client = Client::connect(&seeds, single_group).await?;
+            println!("{}", json!(client.totals().await?));
         }
     }
     Ok(())
 }
 
-async fn connect(seeds: &str) -> jraft_cluster::Result<ClusterClient<ValuesApi>> {
-    Ok(ClusterClient::connect(seeds).await?.with_timeout(Duration::from_secs(120)))
+impl Client {
+    async fn connect(seeds: &str, single_group: bool) -> Result<Self, BoxError> {
+        if single_group {
+            return Ok(Self::Group(group::connect(seeds, TIMEOUT)?));
+        }
+        Ok(Self::Cluster(ClusterClient::connect(seeds).await?.with_timeout(TIMEOUT)))
+    }
+
+    async fn propose(&self, row: u64, command: Command) -> Result<usize, jraft_core::Error> {
+        match self {
+            Self::Cluster(cluster) => cluster.shard_for(row.to_be_bytes()).propose(command).await,
+            Self::Group(group) => group.propose(command).await,
+        }
+    }
+
+    async fn totals(&self) -> Result<Totals, BoxError> {
+        let cluster = match self {
+            Self::Cluster(cluster) => cluster,
+            Self::Group(group) => return Ok(group.query(()).await?),
+        };
+        let mut totals = Totals::default();
+        for shard in cluster.shards() {
+            let Totals { rows, sum } = shard.query(()).await?;
+            totals.rows += rows;
+            totals.sum += sum;
+        }
+        Ok(totals)
+    }
 }
 
 fn key_of(row: u64) -> u64 {
@@ -125,13 +173,14 @@ impl Load {
         let mut value = number.to_be_bytes().to_vec();
         value.resize(VALUE_BYTES, row as u8);
         let command = Command::Put(key_of(row), value.into());
-        let shard = self.client.shard_for(row.to_be_bytes());
         let started_at = Instant::now();
-        while let Err(error) = shard.propose(command.clone()).await {
+        self.pending.borrow_mut().insert(row, started_at);
+        while let Err(error) = self.client.propose(row, command.clone()).await {
             self.statistics.borrow_mut().errors += 1;
             self.statistics.borrow_mut().last_error = error.to_string();
             sleep(Duration::from_millis(200)).await;
         }
+        self.pending.borrow_mut().remove(&row);
         let mut statistics = self.statistics.borrow_mut();
         statistics.writes += 1;
         statistics.longest_ms = statistics.longest_ms.max(started_at.elapsed().as_millis() as u64);
@@ -139,6 +188,11 @@ impl Load {
 
     async fn report_on_request(&self) {
         while !self.is_stopping.get() {
+            // A write counts for the period in which it has started.
+            let now = Instant::now();
+            while self.pending.borrow().values().any(|started_at| *started_at < now) {
+                sleep(Duration::from_millis(10)).await;
+            }
             println!("{}", json!(self.statistics.take()));
             let line = tokio::task::spawn_blocking(|| std::io::stdin().lines().next()).await;
             self.is_stopping.set(!matches!(line, Ok(Some(Ok(_)))));
