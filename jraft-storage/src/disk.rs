@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use jraft_spi::RuntimeOptions;
 use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
 
 /// A file system. [`RealDisk`] is the production implementation.
@@ -138,10 +137,10 @@ pub struct FileSystemSpace {
 
 impl FileSystemSpace {
     /// Returns the free space below which a database on this file system rejects commands: the
-    /// option `min_free_disk_bytes`, or its default for this size.
-    pub fn reserve_bytes(&self, options: &RuntimeOptions) -> u64 {
+    /// option `min_free_disk_bytes`, or if that is -1, its default for this size.
+    pub fn reserve_bytes(&self, min_free_disk_bytes: i64) -> u64 {
         let default = (self.total_bytes / 4).min(1 << 30);
-        u64::try_from(options.min_free_disk_bytes).unwrap_or(default)
+        u64::try_from(min_free_disk_bytes).unwrap_or(default)
     }
 }
 

@@ -261,7 +261,7 @@ fn format_members(group: &GroupHealth) -> String {
 }
 
 /// Returns a paragraph with the transfers of `groups`, or nothing.
-fn format_transfers(groups: &[GroupHealth]) -> String {
+pub(crate) fn format_transfers(groups: &[GroupHealth]) -> String {
     let lines = transfer_lines(&GroupHealth::transfer_table(groups));
     if lines.is_empty() { String::new() } else { format!("\n{}\n", lines.join("\n")) }
 }

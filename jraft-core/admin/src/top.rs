@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::admin::{Admin, endpoints};
 use crate::cluster_status;
 use crate::output::{Failure, Output, align, or_dash};
-use crate::status::format_processes;
+use crate::status::{format_processes, format_transfers};
 
 /// The number of groups that `top` shows.
 const TOP_GROUPS: usize = 15;
@@ -134,6 +134,7 @@ fn format_group(group: &GroupHealth) -> String {
             text += &format!("    {warning}\n");
         }
     }
+    text += &format_transfers(std::slice::from_ref(group));
     text.trim_end().to_owned()
 }
 

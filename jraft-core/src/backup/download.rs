@@ -107,7 +107,8 @@ impl Target {
             Err(error) => Status::from(error),
         };
         if self.needs_quorum {
-            return Err(error);
+            let advice = "`--without-quorum` takes the newest running copy instead";
+            return Err(Status::from_wire(error.code(), format!("{}. {advice}", error.message())));
         }
         let inventory = Inventory::new(Some(group.clone()));
         let inventory = cli.discover(inventory, members.peers(), REQUEST_TIMEOUT).await;

@@ -140,6 +140,7 @@ async fn start_on_disk(group: &mut Group, address: &str, disk: &SimDisk) {
 /// Returns a group with the total 1, whose disks have no room for another log segment.
 async fn start_and_fill_disks() -> (Group, [SimDisk; 3], GroupClient<Counter>) {
     let (mut group, disks) = (Group::with_members("").await, [1, 2, 3].map(SimDisk::new));
+    group.options.raft.log_retention_bytes = 0;
     for (address, disk) in ADDRESSES.into_iter().zip(&disks) {
         start_on_disk(&mut group, address, disk).await;
     }
@@ -173,6 +174,28 @@ fn full_disks_leave_room_to_elect_a_leader() {
         disks.iter().for_each(|disk| disk.set_capacity(None));
         sleep_ms(2000).await;
         assert_eq!(add(&client, 1).await.unwrap(), 2);
+    });
+}
+
+#[test]
+fn leader_compacts_its_log_although_a_follower_has_a_full_disk() {
+    in_virtual_time(async {
+        let (group, disks, client) = start_and_fill_disks().await;
+        let full = group.follower();
+        for (_, disk) in ADDRESSES.iter().zip(&disks).filter(|(address, _)| **address != full) {
+            disk.set_capacity(None);
+        }
+        while !group.node(&full).metrics().log.is_low_on_space {
+            client.propose(Command::Ignore("x".repeat(200))).await.unwrap();
+        }
+        let leader = group.leader_address();
+        for _ in 0..200 {
+            group.handle(&leader).propose(Command::Ignore("x".repeat(200_000))).await.unwrap();
+        }
+        sleep_ms(500).await;
+        let snapshot = group.node(&leader).snapshot().await.unwrap();
+        sleep_ms(500).await;
+        assert!(group.node(&leader).metrics().log.first > snapshot.index);
     });
 }
 

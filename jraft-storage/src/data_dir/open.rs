@@ -137,7 +137,7 @@ pub(super) fn stored_options(disk: &Arc<dyn Disk>, path: &Path) -> WalOptions {
     let id = read_id(&**disk, path).ok();
     let stored = id.and_then(|id| Wal::stored_segment_bytes(disk, path, id));
     let segment_bytes = stored.unwrap_or_else(|| WalOptions::default().segment_bytes);
-    WalOptions { segment_bytes, target_bytes: u64::MAX }
+    WalOptions { segment_bytes, target_bytes: u64::MAX, ..WalOptions::default() }
 }
 
 /// Creates the log and `FORMAT`.

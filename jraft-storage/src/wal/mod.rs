@@ -101,11 +101,14 @@ pub struct WalOptions {
     /// and only while the log has recently been large enough to need them. This does not limit the
     /// log itself, which can grow larger. Default: 576 MiB.
     pub target_bytes: u64,
+    /// The runtime's option of the same name. The engine keeps several spare segment files only
+    /// while they leave that much of the disk free. Default: 0.
+    pub min_free_disk_bytes: i64,
 }
 
 impl Default for WalOptions {
     fn default() -> Self {
-        Self { segment_bytes: 64 << 20, target_bytes: 576 << 20 }
+        Self { segment_bytes: 64 << 20, target_bytes: 576 << 20, min_free_disk_bytes: 0 }
     }
 }
 

@@ -64,6 +64,8 @@ struct ReadySegments {
     peak_live_bytes: u64,
     /// The same for the previous period.
     previous_peak_live_bytes: u64,
+    /// The total size of files that leaves the reserve of the disk free, as of the last tick.
+    affordable_bytes: u64,
     /// Number of calls of [`Pool::tick`].
     seconds: u64,
     /// See [`min_unused_files`].
@@ -120,6 +122,7 @@ impl Pool {
             spare_bytes: spares.len() as u64 * options.segment_bytes,
             peak_live_bytes: 0,
             previous_peak_live_bytes: 0,
+            affordable_bytes: u64::MAX,
             seconds: 0,
             min_unused_files: 1,
             has_failed: false,
@@ -273,14 +276,25 @@ impl Pool {
         ready.min_unused_files = min_unused_files(groups.by_number.len());
     }
 
-    /// Expires old peaks of the live entries. Must be called about once a second.
+    /// Measures the disk, and expires old peaks of the live entries. Must be called about once a
+    /// second.
     pub(super) fn tick(&self) {
+        let affordable_bytes = self.affordable_bytes().unwrap_or(u64::MAX);
         let mut ready = self.ready.lock();
+        ready.affordable_bytes = affordable_bytes;
         ready.seconds += 1;
         if ready.seconds.is_multiple_of(PEAK_PERIOD_SECONDS) {
             ready.previous_peak_live_bytes = ready.peak_live_bytes;
             ready.peak_live_bytes = 0;
         }
+    }
+
+    fn affordable_bytes(&self) -> Option<u64> {
+        let space = self.disk.space(&self.dir).ok()?;
+        let reserve = space.reserve_bytes(self.options.min_free_disk_bytes);
+        // The margin lets a database grow while spares are deleted.
+        let kept_bytes = reserve.saturating_add(reserve / 4);
+        (reserve > 0).then(|| (self.disk_bytes() + space.free_bytes).saturating_sub(kept_bytes))
     }
 
     /// Returns the total size of files that the live entries justify.
@@ -294,7 +308,7 @@ impl Pool {
 
     /// Returns the total size of files above which only [`min_unused_files`] are kept.
     fn max_total_bytes(&self, ready: &ReadySegments) -> u64 {
-        self.justified_bytes(ready).min(self.options.max_total_bytes())
+        self.justified_bytes(ready).min(self.options.max_total_bytes()).min(ready.affordable_bytes)
     }
 
     /// Returns whether the files exceed [`Self::max_total_bytes`].

@@ -186,8 +186,11 @@ impl Admin {
         let incomplete = |error: Error| {
             error.map_message(|message| format!("{path} is not a complete backup: {message}"))
         };
+        let unreadable = |error: Error| {
+            error.map_message(|message| format!("cannot read the backup {path}: {message}"))
+        };
         ensure!(
-            !dir.join(TABLE_NAME).exists().await.map_err(incomplete)?,
+            !dir.join(TABLE_NAME).exists().await.map_err(unreadable)?,
             InvalidInput,
             "{path} is the backup of one group, not of a cluster"
         );

@@ -137,17 +137,36 @@ impl Admin {
     /// moving complete their moves, and the cluster then balances its shards again.
     ///
     /// # Errors
-    /// Returns [`Error::InvalidInput`] if a machine is unknown, or its drain is complete. Also
+    /// Returns [`Error::InvalidInput`] if a machine is unknown or is not draining. Also
     /// fails if the placement group has no quorum.
     pub async fn cancel_drain(&self, machines: &[Endpoint]) -> Result<()> {
-        self.change_and_wait(Change::CancelDrain(machines.iter().cloned().collect())).await
+        self.cancel_drain_boxed(machines).await
+    }
+
+    #[inline(never)]
+    fn cancel_drain_boxed<'a>(&'a self, machines: &'a [Endpoint]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let placement = self.directory.fetch().await?;
+            for machine in machines {
+                ensure!(!placement.is_active(machine), InvalidInput, "{machine} is not draining");
+            }
+            self.change_and_wait(Change::CancelDrain(machines.iter().cloned().collect())).await
+        })
     }
 
     /// A drain that has started is not refused again, so that its command can be repeated.
     fn check_room_for_drain(&self, placement: &Placement, machines: &[Endpoint]) -> Result<()> {
         let space = self.directory.availability().space;
-        let is_new = machines.iter().any(|machine| placement.is_active(machine));
-        let Some(shortfall) = placement.shortfall(&space, machines).filter(|_| is_new) else {
+        let leaving = placement
+            .machines
+            .keys()
+            .filter(|machine| machines.contains(machine) && placement.is_active(machine))
+            .count();
+        // With too few machines, the change itself fails, and no space would help.
+        let has_machines =
+            placement.count_active_machines() >= leaving + placement.settings.replicas;
+        let shortfall = placement.shortfall(&space, machines);
+        let Some(shortfall) = shortfall.filter(|_| leaving > 0 && has_machines) else {
             return Ok(());
         };
         let message = format!(

@@ -89,7 +89,7 @@ impl DiskCheck {
         let measured = dir.run(|disk, path| disk.space(path).map_err(Error::storage)).await;
         let Ok(system @ FileSystemSpace { free_bytes, total_bytes }) = measured else { return };
 
-        let reserve = system.reserve_bytes(options);
+        let reserve = system.reserve_bytes(options.min_free_disk_bytes);
         // Half of the reserve must be outside the database, for the log.
         let counted_bytes = if free_bytes < reserve / 2 { 0 } else { reusable_bytes };
         let available_bytes = free_bytes + counted_bytes;

@@ -110,7 +110,7 @@ impl Space {
 }
 
 impl std::fmt::Display for Shortfall {
-    /// Prints the sizes, as in `120 MiB to place, but a:1 has room for 30 MiB, b:1 for 0 B`.
+    /// Prints the sizes, as in `12 MiB to place, but after the other moves a:1 has room for 3 MiB`.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         use jraft_core::internal::health::format_bytes;
         const MAX_MACHINES: usize = 4;
@@ -121,7 +121,7 @@ impl std::fmt::Display for Shortfall {
         for (position, (machine, room)) in rooms.into_iter().take(MAX_MACHINES).enumerate() {
             let room = format_bytes(*room);
             match position {
-                0 => write!(f, ", but above its reserve {machine} has room for {room}")?,
+                0 => write!(f, ", but after the other moves {machine} has room for {room}")?,
                 _ => write!(f, ", {machine} for {room}")?,
             }
         }

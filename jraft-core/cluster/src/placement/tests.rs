@@ -201,7 +201,7 @@ fn shortfall_names_replicas_that_a_drain_could_not_place() {
 
     model.measure(&[0, 20, 20, 15]);
     let text = shortfall(&model).unwrap().to_string();
-    assert_eq!(text, "10 B to place, but above its reserve m03:1 has room for 5 B");
+    assert_eq!(text, "10 B to place, but after the other moves m03:1 has room for 5 B");
     model.drain(0).unwrap();
     model.converge();
     assert_eq!(model.loads(), [1, 8, 8, 7]);

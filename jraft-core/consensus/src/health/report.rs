@@ -91,7 +91,9 @@ impl NodeState {
         report.warnings =
             warnings.into_iter().flatten().map(|warning| warning.message().to_owned()).collect();
 
-        report.app_failures.extend(self.stalled_save_reason().map(|reason| reason.to_string()));
+        // A save that waits for space is not the fault of the application.
+        let stalled_save = self.stalled_save_reason().filter(|_| !self.is_own_disk_low());
+        report.app_failures.extend(stalled_save.map(|reason| reason.to_string()));
         report.space_shortage = self.space_shortage(now).map(|error| error.message().to_owned());
         report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
         report.incarnation = self.data.incarnation;

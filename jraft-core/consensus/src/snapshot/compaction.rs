@@ -9,6 +9,7 @@ use crate::effect::{Effect, Step};
 use crate::log::{LogShare, RetentionLimit};
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
+use crate::replication::replicator::Replicator;
 
 impl NodeState {
     /// Saves a snapshot if one is due, and compacts the log. Runs at most once per
@@ -202,20 +203,20 @@ impl NodeState {
     fn retain_for_peers(&self, mut upto: LogIndex, step: &mut Step) -> LogIndex {
         let Some(leadership) = &self.leadership else { return upto };
         let base = self.log.first().prev();
-        let max_bytes = self.max_bytes_for_peer();
         let mut exceeding_peers = Vec::new();
         for peer in leadership.peers_with_retention(step.now) {
             let Some(index) = peer.retain_after(base) else { continue };
+            let max_bytes = self.max_bytes_for_peer(peer);
             // The log had the entries up to the start of a transfer anyway.
             let counted_after = index.max(peer.last_log_at_transfer());
             if self.snapshots.retention.bytes_after(counted_after) <= max_bytes {
                 upto = upto.min(index);
             } else {
-                exceeding_peers.push((&peer.peer, index));
+                exceeding_peers.push((&peer.peer, index, max_bytes));
             }
         }
 
-        for (peer, index) in exceeding_peers {
+        for (peer, index, max_bytes) in exceeding_peers {
             if index < upto {
                 step.record(LogEvent::RetentionExceeded { peer: peer.clone(), max_bytes });
             }
@@ -225,8 +226,15 @@ impl NodeState {
 
     /// Returns how much log is retained for one peer. Entries that are smaller than a snapshot are
     /// cheaper to send than that snapshot.
-    fn max_bytes_for_peer(&self) -> u64 {
+    fn max_bytes_for_peer(&self, peer: &Replicator) -> u64 {
         let configured = self.setup.options.raft.log_retention_for_peer_bytes;
+        // A peer whose disk is full must not fill that of its leader. A repair is given up only if
+        // both lack space, because it would have to start again.
+        let low_disks =
+            usize::from(self.is_own_disk_low()) + usize::from(self.is_low_on_space(&peer.peer));
+        if low_disks > usize::from(peer.snapshots_since_caught_up() > 0) {
+            return configured.min(LOW_SPACE_PEER_BYTES);
+        }
         let max_bytes = configured.max(self.snapshots.transfer_bytes());
         let share = self.health.shares.log.filter(|share| share.limits_peers);
         share.map_or(max_bytes, |share| max_bytes.min(share.bytes))
@@ -238,6 +246,8 @@ impl NodeState {
 const CHECKPOINT_LOG_BYTES: u64 = 32 << 20;
 /// The limit for the retention and for the log growth while the disk is almost full.
 const LOW_SPACE_LOG_BYTES: u64 = 128 << 10;
+/// The limit for what one peer retains then. A healthy peer lags by less, even under load.
+const LOW_SPACE_PEER_BYTES: u64 = 32 << 20;
 
 /// Minimum time between two checks for a due snapshot or compaction.
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);

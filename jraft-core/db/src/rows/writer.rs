@@ -32,6 +32,8 @@ const MIN_FLUSH_ROWS: u64 = 256;
 const COPY_STEP_BYTES: usize = 16 << 20;
 /// How long new reads are delayed so that the running ones can end before a compaction.
 const MAX_WAIT_FOR_VIEWS: Duration = Duration::from_millis(200);
+/// The free space below which no compaction in place starts.
+const MIN_COMPACTION_SPACE_BYTES: u64 = 1 << 20;
 /// The space that a read may hold in a small database.
 const READ_SPACE_BYTES: u64 = 32 << 20;
 /// The space that a read may hold on a full disk.
@@ -258,7 +260,9 @@ impl Writer {
             return Ok(());
         }
 
-        let is_worth_blocking = is_oversized || unused_bytes >= space.free_bytes;
+        // A compaction in place blocks the reads, and on a full disk it would wait for space.
+        let is_worth_blocking = (is_oversized || unused_bytes >= space.free_bytes)
+            && space.free_bytes >= MIN_COMPACTION_SPACE_BYTES;
         if space.free_bytes > space.min_free_bytes + 2 * live_bytes {
             self.replace_with_copy(file_bytes)?;
         } else if space.is_low && is_worth_blocking && !self.is_closing() {

@@ -212,7 +212,8 @@ impl DirEngine {
 fn wal_options(options: &NodeOptions) -> WalOptions {
     let segment_bytes = options.runtime.wal_segment_bytes;
     let raft = &options.raft;
-    let mut wal = WalOptions { segment_bytes, ..WalOptions::default() };
+    let min_free_disk_bytes = options.runtime.min_free_disk_bytes;
+    let mut wal = WalOptions { segment_bytes, min_free_disk_bytes, ..WalOptions::default() };
     if raft.snapshot_log_bytes > 0 {
         // The WAL must hold the retained log and the growth between two snapshots. Members take
         // their snapshots at different times. The leader is the last to do so, and waits until the

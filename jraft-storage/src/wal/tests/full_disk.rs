@@ -13,7 +13,7 @@ use jraft_spi::storage::OpenedLog;
 use super::model::{Call, Crash, Runner};
 use super::*;
 use crate::sim_disk::{HookAction, HookPhase};
-use crate::testing::{Op, new_disk, sized_entry};
+use crate::testing::{Op, new_disk, null_logger, sized_entry};
 
 /// Appends and syncs entries of 900 bytes until an append fails.
 fn fill_up(log: &mut Log, written: &mut Vec<LogEntry>) -> StorageError {
@@ -82,6 +82,29 @@ fn log_is_low_on_space_before_it_is_full() {
     disk.set_capacity(None);
     log.engine.maintain().unwrap();
     assert!(!log.engine.usage().is_low_on_space);
+}
+
+#[test]
+fn spares_are_deleted_when_the_disk_nears_its_reserve() {
+    let disk = new_disk();
+    let min_free_disk_bytes = 100 * SMALL_SEGMENT.cast_signed();
+    let options =
+        WalOptions { segment_bytes: SMALL_SEGMENT, min_free_disk_bytes, ..WalOptions::default() };
+    let mut engine =
+        DataDirEngine::new(Arc::new(disk.clone()), Path::new("/data"), options, null_logger());
+    let mut log = engine.open(&"g".parse().unwrap()).unwrap();
+    let entries: Vec<_> = (1..=100).map(|index| sized_entry(index, 1, 900)).collect();
+    log.storage.append(&entries).unwrap();
+    engine.flush().unwrap();
+    log.storage.truncate_prefix(LogIndex(100)).unwrap();
+    let mut segments_after_maintenance = || {
+        (0..10).for_each(|_| drop(engine.maintain().unwrap()));
+        engine.usage().disk_bytes / SMALL_SEGMENT
+    };
+    assert!(segments_after_maintenance() >= 9);
+
+    disk.set_capacity(Some(105 * SMALL_SEGMENT));
+    assert_eq!(segments_after_maintenance(), 3);
 }
 
 /// If the disk fills up during an append that spans segments, a prefix of the entries is appended.

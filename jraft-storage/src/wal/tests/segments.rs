@@ -102,7 +102,11 @@ fn preallocates_in_small_steps_without_background_thread() {
 /// Opens a log that keeps at most five segment files, unless its live entries need more:
 /// `target_bytes` is the size of two segments, and the engine allows three files beyond the target.
 fn open_with_small_target(disk: &SimDisk) -> Log {
-    let options = WalOptions { segment_bytes: SMALL_SEGMENT, target_bytes: 2 * SMALL_SEGMENT };
+    let options = WalOptions {
+        segment_bytes: SMALL_SEGMENT,
+        target_bytes: 2 * SMALL_SEGMENT,
+        ..WalOptions::default()
+    };
     open_with(disk, options).unwrap()
 }
 
@@ -157,7 +161,8 @@ fn shrinks_to_target_size_after_compaction() {
     assert_eq!(log_files(&copy).len(), 5, "spares must survive a restart: {:?}", copy.paths());
     drop(log);
     // Reopening with a lower target size removes spares.
-    let options = WalOptions { segment_bytes: SMALL_SEGMENT, target_bytes: 0 };
+    let options =
+        WalOptions { segment_bytes: SMALL_SEGMENT, target_bytes: 0, ..WalOptions::default() };
     let log = open_with(&disk, options).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (61, 60));
     assert_eq!(log_files(&disk).len(), 3, "{:?}", disk.paths());

@@ -174,7 +174,7 @@ const fn advice(kind: ProblemKind, is_quorum_lost: bool) -> &'static str {
              see `cluster recover --help`."
         }
         ProblemKind::NoProgress => {
-            "Repair the machines of these shards, or give them space. `status --group N` shows each replica of shard N."
+            "Repair the machines of these shards. `status --group N` shows each replica of shard N."
         }
         ProblemKind::Halted => {
             "Restart the machines with a fixed binary, one at a time. See \
@@ -191,7 +191,8 @@ const fn advice(kind: ProblemKind, is_quorum_lost: bool) -> &'static str {
             "Check its disk. If that has failed, start the machine with an empty one, or drain it."
         }
         ProblemKind::LowOnSpace => {
-            "Free space or enlarge the disk, until it has more than `min_free_disk_bytes`."
+            "Delete data or enlarge the disk, until it has more than `min_free_disk_bytes` free. \
+             Reads and deletions still work."
         }
         ProblemKind::Blocked => "Fix the cause. The machine keeps retrying.",
         ProblemKind::NoData => {
