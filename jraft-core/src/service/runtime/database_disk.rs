@@ -46,8 +46,6 @@ pub(super) struct Directory {
     claims: Mutex<Vec<Weak<AtomicU64>>>,
     /// Each transfer that holds space has a clone.
     transfers: Arc<()>,
-    /// The free space at the last check without a transfer.
-    free_bytes_before_transfers: AtomicU64,
     /// For how many more checks the space of a transfer that has ended may still be held.
     checks_to_release: AtomicU64,
     /// The running nodes. `None` while the monitor task is not running.
@@ -90,7 +88,6 @@ impl Directory {
             reusable_bytes: AtomicU64::new(0),
             claims: Mutex::default(),
             transfers: Arc::default(),
-            free_bytes_before_transfers: AtomicU64::new(0),
             checks_to_release: AtomicU64::new(0),
             monitored: Mutex::default(),
         })
@@ -160,7 +157,6 @@ impl Directory {
         let space = self.disk_space()?;
         // Some file systems cannot preallocate. The limit works without the ballast.
         drop(self.files.adjust_ballast(space.free_bytes, space.min_free_bytes));
-        let must_end_backups = self.must_end_backups(space)?;
         let monitored = self.monitored.lock();
         let nodes = || monitored.iter().flatten().filter_map(Monitored::running_node);
         let was_low = self.is_low_on_space.swap(space.is_low, Ordering::Relaxed);
@@ -169,7 +165,7 @@ impl Directory {
                 node.inbox.send(Event::LowSpace(DiskUser::Database, space.is_low))
             });
         }
-        if must_end_backups {
+        if self.has_transfer() && space.free_bytes < space.min_free_bytes / 8 * 7 {
             for snapshots in nodes().filter_map(|node| node.storage.snapshots.clone()) {
                 // Ending a backup does not help a disk that was low without it.
                 if was_low {
@@ -180,21 +176,6 @@ impl Directory {
             }
         }
         Ok(space)
-    }
-
-    fn must_end_backups(&self, space: DiskSpace) -> io::Result<bool> {
-        if !self.has_transfer() {
-            self.free_bytes_before_transfers.store(space.free_bytes, Ordering::Relaxed);
-            return Ok(false);
-        }
-        // What the store has reported as reusable lowers the limit, but may be used up by now. A
-        // file that grows shows that, and must not reach the half of the reserve that stays outside
-        // it.
-        let reserve =
-            self.disk.space(&self.files.0)?.reserve_bytes(self.options.min_free_disk_bytes);
-        let before = self.free_bytes_before_transfers.load(Ordering::Relaxed);
-        let is_growing = space.free_bytes < before.min(reserve / 8 * 5);
-        Ok(is_growing || space.free_bytes < space.min_free_bytes / 8 * 7)
     }
 
     async fn run_monitor(self: Arc<Self>, env: Env) {
