@@ -68,16 +68,11 @@ impl NodeState {
         }
     }
 
-    /// Returns the limit for both the retention and the growth between two checkpoints. It lets the
-    /// log release its space while the disk is almost full.
-    fn max_log_bytes_for_space(&self) -> u64 {
-        if self.is_own_disk_low() { LOW_SPACE_LOG_BYTES } else { u64::MAX }
-    }
-
     fn retention_limit(&self) -> RetentionLimit {
         let raft = &self.setup.options.raft;
         let max_bytes = self.health.shares.log.map_or(u64::MAX, LogShare::retention_bytes);
-        let max_bytes = max_bytes.min(self.max_log_bytes_for_space());
+        // Any other limit would keep a whole burst of writes, because the size is only sampled.
+        let max_bytes = if self.is_own_disk_low() { 0 } else { max_bytes };
         RetentionLimit { bytes: raft.log_retention_bytes.min(max_bytes), age: MAX_RETENTION_AGE }
     }
 
@@ -145,7 +140,9 @@ impl NodeState {
         if self.has_database() {
             bytes = bytes.min(CHECKPOINT_LOG_BYTES);
         }
-        bytes = bytes.min(self.max_log_bytes_for_space());
+        if self.is_own_disk_low() {
+            bytes = bytes.min(LOW_SPACE_LOG_BYTES);
+        }
         match self.health.shares.log {
             None => bytes,
             Some(share) if bytes == 0 => share.snapshot_log_bytes(),
@@ -244,7 +241,7 @@ impl NodeState {
 /// The log growth after which a checkpoint is due, unless `snapshot_log_bytes` is lower. It bounds
 /// what a restart must replay, which is twice as much on a leader.
 const CHECKPOINT_LOG_BYTES: u64 = 32 << 20;
-/// The limit for the retention and for the log growth while the disk is almost full.
+/// The log growth after which a snapshot is due while the disk is almost full.
 const LOW_SPACE_LOG_BYTES: u64 = 128 << 10;
 /// The limit for what one peer retains then. A healthy peer lags by less, even under load.
 const LOW_SPACE_PEER_BYTES: u64 = 32 << 20;
