@@ -14,7 +14,7 @@ use jraft_spi::{RaftError, Status};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 
 use super::pipe::{MAX_CHUNKS, interrupted};
-use super::spill::{Extent, Spill, SpillWriter};
+use super::spill::{Extent, ROOM_CHECK_INTERVAL, Spill, SpillWriter};
 
 /// The permits bound the frames in memory, and the disk those that are spilled.
 enum Item {
@@ -34,8 +34,7 @@ pub(super) struct FrameSender {
     items: mpsc::UnboundedSender<Item>,
     memory: Arc<Semaphore>,
     spill: Option<SpillWriter>,
-    /// Without worker threads, a blocked sender would stop its receiver too.
-    can_block: bool,
+    env: Env,
 }
 
 pub(super) struct FrameReceiver {
@@ -62,7 +61,7 @@ pub(super) fn buffer(
         items: item_sender,
         memory: Arc::clone(&memory),
         spill: spill.as_ref().map(|spill| spill.writer(expected_bytes)),
-        can_block: env.spawn.has_worker_threads(),
+        env: env.clone(),
     };
     let receiver = FrameReceiver { items, memory, spill, loading: None, start: Some(start) };
     (sender, receiver, started)
@@ -72,23 +71,34 @@ impl FrameSender {
     /// Queues a frame, and blocks the thread while there is no room for it.
     pub(super) fn send(&mut self, frame: Bytes) -> io::Result<Place> {
         let len = frame.len() as u64;
-        let mut has_permit = self.memory.try_acquire().map(SemaphorePermit::forget).is_ok();
-        let spill = self.spill.as_ref().filter(|_| !has_permit);
-        let (item, place) = match spill.and_then(|spill| spill.try_write(&frame)) {
-            Some(extent) => (Item::Spilled(extent), Place::SpillFile),
-            None => {
-                if !has_permit && self.can_block {
-                    let permit = pollster::block_on(self.memory.acquire());
-                    has_permit = permit.map(SemaphorePermit::forget).is_ok();
-                }
-                (Item::InMemory { frame, has_permit }, Place::Memory)
-            }
-        };
+        let item = self.find_room(frame);
+        let place = if matches!(item, Item::Spilled(_)) { Place::SpillFile } else { Place::Memory };
         if let Some(spill) = &mut self.spill {
             spill.advance(len);
         }
         self.items.send(item).map_err(|_| interrupted())?;
         Ok(place)
+    }
+
+    fn find_room(&self, frame: Bytes) -> Item {
+        if let Ok(permit) = self.memory.try_acquire() {
+            permit.forget();
+            return Item::InMemory { frame, has_permit: true };
+        }
+        loop {
+            if let Some(extent) = self.spill.as_ref().and_then(|spill| spill.try_write(&frame)) {
+                return Item::Spilled(extent);
+            }
+            // Without worker threads, a blocked sender would stop its receiver too.
+            if !self.env.spawn.has_worker_threads() {
+                return Item::InMemory { frame, has_permit: false };
+            }
+            let permit = self.env.timeout(ROOM_CHECK_INTERVAL, self.memory.acquire());
+            if let Some(permit) = pollster::block_on(permit) {
+                let has_permit = permit.map(SemaphorePermit::forget).is_ok();
+                return Item::InMemory { frame, has_permit };
+            }
+        }
     }
 
     /// Ends the stream with an error. Returns `false` if the reader has left.

@@ -14,13 +14,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use jraft_spi::env::{BoxFuture, Env, SpawnTarget};
+use jraft_spi::env::{BoxFuture, Env, MonoTime, SpawnTarget};
 use tokio::sync::oneshot;
 
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// How often an export whose reader has not started checks whether it can spill.
-const ROOM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The age from which a transfer spills. One that ends sooner is faster without a file, and its
+/// view holds little space.
+const SPILL_DELAY: Duration = Duration::from_secs(5);
+/// How often an export that waits for its reader checks whether it can spill.
+pub(super) const ROOM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The disk of some databases, whose spare space transfers may use. The methods may block.
 pub(crate) trait DatabaseDisk: Send + Sync {
@@ -54,6 +57,7 @@ pub(crate) trait SpillFile: Send + Sync {
 pub(crate) struct Spill {
     env: Env,
     disk: Arc<dyn DatabaseDisk>,
+    not_before: MonoTime,
     /// The estimated bytes that the exports have yet to produce.
     remaining_bytes: Claim,
     file: OnceLock<Box<dyn SpillFile>>,
@@ -75,6 +79,7 @@ impl Spill {
         Arc::new(Self {
             env: env.clone(),
             disk: Arc::clone(disk),
+            not_before: env.clock.now() + SPILL_DELAY,
             remaining_bytes: Claim::default(),
             file: OnceLock::new(),
             file_bytes: AtomicU64::new(0),
@@ -109,8 +114,9 @@ impl Spill {
         Box::pin(async move { receiver.await.map_err(stopped)? })
     }
 
-    fn has_room(&self) -> bool {
-        !self.has_failed.load(Ordering::Relaxed)
+    fn can_write(&self) -> bool {
+        self.env.clock.now() >= self.not_before
+            && !self.has_failed.load(Ordering::Relaxed)
             && self.disk.has_room()
             && self.disk.try_claim(&self.remaining_bytes)
     }
@@ -152,10 +158,9 @@ impl SpillWriter {
     pub(super) fn wait_for_turn(&self) -> impl Future<Output = impl Send + use<>> + use<> {
         let spill = Arc::clone(&self.spill);
         async move {
-            // A short transfer ends before it is worth spilling.
-            spill.env.sleep(ROOM_CHECK_INTERVAL).await;
+            spill.env.clock.sleep_until(spill.not_before).await;
             let turn = Arc::clone(&spill.turn).lock_owned().await;
-            while !spill.has_room() {
+            while !spill.can_write() {
                 spill.env.sleep(ROOM_CHECK_INTERVAL).await;
             }
             turn
@@ -169,10 +174,11 @@ impl SpillWriter {
         self.spill.remaining_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Appends `frame` to the file. Returns `None` if there is no room, or the write has failed.
+    /// Appends `frame` to the file. Returns `None` if it is too early, there is no room, or the
+    /// write has failed.
     pub(super) fn try_write(&self, frame: &[u8]) -> Option<Extent> {
         let spill = &self.spill;
-        if !spill.has_room() {
+        if !spill.can_write() {
             return None;
         }
         let result = spill.append(frame);
