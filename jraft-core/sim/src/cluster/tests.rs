@@ -94,7 +94,7 @@ fn run(seed: u64, script: fn(&mut World<Ledger>) -> Check) -> Summary {
     result
 }
 
-/// `JRAFT_SIM_SEEDS=1..300` covers more than ten hours.
+/// `JRAFT_SIM_SEEDS=1..160` covers more than ten hours.
 #[test]
 #[ignore = "slow"]
 fn random_episodes() {
