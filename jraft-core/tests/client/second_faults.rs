@@ -140,7 +140,7 @@ async fn start_on_disk(group: &mut Group, address: &str, disk: &SimDisk) {
 /// Returns a group with the total 1, whose disks have no room for another log segment.
 async fn start_and_fill_disks() -> (Group, [SimDisk; 3], GroupClient<Counter>) {
     let (mut group, disks) = (Group::with_members("").await, [1, 2, 3].map(SimDisk::new));
-    group.options.raft.log_retention_bytes = 0;
+    group.options.raft.log_retention_for_peer_bytes = 1 << 30;
     for (address, disk) in ADDRESSES.into_iter().zip(&disks) {
         start_on_disk(&mut group, address, disk).await;
     }
