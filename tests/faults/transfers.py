@@ -71,7 +71,8 @@ class Site:
             self.program.append("--single-group")
         self.rows = args.rows or int(DATA_SHARES[self.disks] * args.disk_mib * MIB / ROW_BYTES)
         # With several shards, a transfer must not disturb those that it does not concern.
-        self.shards = 2 if self.is_cluster and self.disks == "spacious" else 1
+        default_shards = 2 if self.disks == "spacious" else 1
+        self.shards = (args.shards or default_shards) if self.is_cluster else 1
         self.members = [0, 1, 2]
         self.step_started = time.monotonic()
 
@@ -601,6 +602,7 @@ def main():
         parser.add_argument(f"--{name}", choices=values, help="default: both")
     parser.add_argument("--disk-mib", type=int, default=1600, help="default: %(default)s")
     parser.add_argument("--rows", type=int, help="default: depends on --disks")
+    parser.add_argument("--shards", type=int, help="default: 2 if spacious, otherwise 1")
     parser.add_argument("--rate", type=int, default=1000, help="writes per second")
     parser.add_argument("--measure", action="store_true", help="time transfers, without faults")
     parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)

@@ -156,19 +156,16 @@ impl Admin {
 
     /// A drain that has started is not refused again, so that its command can be repeated.
     fn check_room_for_drain(&self, placement: &Placement, machines: &[Endpoint]) -> Result<()> {
-        let space = self.directory.availability().space;
-        let leaving = placement
-            .machines
-            .keys()
-            .filter(|machine| machines.contains(machine) && placement.is_active(machine))
-            .count();
+        let is_leaving =
+            |machine: &&Endpoint| machines.contains(machine) && placement.is_active(machine);
+        let leaving = placement.machines.keys().filter(is_leaving).count();
+        let remaining = placement.count_active_machines() - leaving;
         // With too few machines, the change itself fails, and no space would help.
-        let has_machines =
-            placement.count_active_machines() >= leaving + placement.settings.replicas;
-        let shortfall = placement.shortfall(&space, machines);
-        let Some(shortfall) = shortfall.filter(|_| leaving > 0 && has_machines) else {
+        if leaving == 0 || remaining < placement.settings.replicas {
             return Ok(());
-        };
+        }
+        let space = self.directory.availability().space;
+        let Some(shortfall) = placement.shortfall(&space, machines) else { return Ok(()) };
         let message = format!(
             "draining {} would leave no room for {}: {shortfall}. First add a machine, enlarge a \
              disk, or delete data",

@@ -17,7 +17,7 @@ const GIB: u64 = 1 << 30;
 /// The option `min_free_disk_bytes`.
 pub(super) const RESERVE_BYTES: u64 = GIB;
 const MAX_SHARD_GIB: u64 = 4;
-/// How long the machines need to measure their disks, and to tell each other.
+/// The time within which every machine measures its disk and reports the result.
 const MEASUREMENT_MS: u64 = 5000;
 
 #[derive(Default)]

@@ -135,7 +135,7 @@ struct LogWorker {
     deferred_compactions: BTreeMap<u64, LogIndex>,
     /// The message of the latest disk-full error.
     full_disk_message: String,
-    /// What the nodes were last told of `LogUsage::is_low_on_space`.
+    /// The value of `LogUsage::is_low_on_space` that was last reported to the nodes.
     is_low_on_space: bool,
     maintenance_rounds: u64,
     /// The number of fsyncs in flight that cover a metadata save.
