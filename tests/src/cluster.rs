@@ -7,6 +7,7 @@ use std::fs;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use jraft_core::option::RuntimeOptions;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
@@ -215,6 +216,26 @@ impl TestCluster {
             let is_closed = || TcpStream::connect(self.address(index)).is_err();
             self.world.until("the port is closed", is_closed);
         }
+    }
+
+    /// Stops all members except `survivor`, and waits until that one has lost its leadership.
+    ///
+    /// The survivor becomes the leader first. A leader that stops would start an election, whose
+    /// messages could give the survivor a leader again after the wait.
+    pub fn lose_quorum(&mut self, survivor: usize) {
+        let target: PeerId = self.address(survivor).parse().unwrap();
+        // The leader rejects a transfer while a membership change is in progress.
+        self.world.until("the survivor to lead", || {
+            let leader = self.await_leader();
+            let timeout = Duration::from_secs(60);
+            let transfer = || self.node(leader).transfer_leadership(Some(target.clone()), timeout);
+            leader == survivor || self.world.block_on(transfer()).is_ok()
+        });
+        for index in (0..self.members.len()).filter(|index| *index != survivor) {
+            self.stop(index);
+        }
+        self.world
+            .until("the loss of the quorum", || self.node(survivor).status().leader.is_none());
     }
 
     /// Deletes the data of member `index`, which must be stopped.

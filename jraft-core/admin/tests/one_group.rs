@@ -403,10 +403,7 @@ fn failed_commands_report_reason_and_exit_code() {
     let leader = cluster.address(cluster.await_leader());
     assert_eq!(exit, 1);
     assert_eq!(err, format!("rejected: the group has a leader, {leader}: use `change` (EINVAL)"));
-    cluster.stop(1);
-    cluster.stop(2);
-    let has_no_leader = || cluster.node(0).status().leader.is_none();
-    until("the remaining node has no leader", Duration::from_secs(60), has_no_leader);
+    cluster.lose_quorum(0);
     let (exit, status, _) = admin.run(&["status"]);
     assert_eq!((exit, &admin.json(&["status"]).1["groups"][0]["leader"]), (1, &Value::Null));
     for part in
@@ -463,10 +460,7 @@ fn distinguishes_groups_with_same_name() {
 
     // Add a learner whose address belongs to a leaderless node of the other group.
     let [cluster, mut other] = clusters;
-    other.stop(1);
-    other.stop(2);
-    let has_no_leader = || other.node(0).status().leader.is_none();
-    until("the remaining node has no leader", Duration::from_secs(60), has_no_leader);
+    other.lose_quorum(0);
     let (admin, foreign) = (Admin { peers: peers[0].join(",") }, &peers[1][0]);
     assert_eq!(admin.run_ok(&["add-learner", foreign]), [&foreign[..]]);
     let (exit, status) = admin.json(&["status"]);
