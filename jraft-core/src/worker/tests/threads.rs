@@ -11,7 +11,7 @@ use shuttle::future::block_on;
 use tokio::sync::oneshot;
 
 use crate::memory::MemoryLogEngine;
-use crate::state_machine::{ApplyError, Entries, Positions, StateMachine, hosted};
+use crate::state_machine::{ApplyError, Entries, PlainHost, Position, StateMachine};
 use crate::sync::tests::support::{Call, SharedCounter, explore, run_concurrently};
 use crate::sync::thread;
 use crate::worker::fsm::queue::{ApplyRange, FsmCommand, FsmThread};
@@ -46,8 +46,8 @@ impl FsmHost for NoopMachine {
 fn worker(queue: &Arc<FsmThread>) -> FsmWorker {
     let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
     FsmWorker::new(
-        hosted(NoopMachine),
-        Positions::default(),
+        PlainHost::boxed(NoopMachine),
+        /* replay_until */ Position::default(),
         Arc::new(NoopMachine),
         /* inbox */ Arc::default(),
         Arc::clone(queue),
