@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[doc(alias("State", "getNodeState"))]
 pub enum Role {
     /// The leader of its term.
     Leader,
@@ -210,6 +211,7 @@ impl SnapshotProgress {
 /// Corresponds to SOFAJRaft's `LeaderChangeContext`.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(alias = "LeaderChangeContext")]
 pub struct LeaderChange {
     /// The leader that the node starts or stops following.
     pub leader: PeerId,

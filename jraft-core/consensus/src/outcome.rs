@@ -11,6 +11,7 @@ use crate::rejection::Rejection;
 ///
 /// This enum is deliberately exhaustive: callers must handle all three cases.
 #[derive(Debug)]
+#[doc(alias("Closure", "TaskClosure"))]
 pub enum Outcome {
     /// The task was committed, and applied by this node's state machine.
     Committed(Committed),

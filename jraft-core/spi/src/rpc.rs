@@ -283,6 +283,7 @@ pub trait UserProcessors: Send + Sync + 'static {
 }
 
 /// Handles one kind of application request on the node's port.
+#[doc(alias = "RpcProcessor")]
 pub trait UserProcessor: Send + Sync + 'static {
     /// Returns the request name. The built-in transport (Bolt, SOFAJRaft's RPC protocol) sends it
     /// as the Java class name.

@@ -69,6 +69,7 @@ pub(super) enum Members {
 /// # }
 /// ```
 #[derive(Clone, Debug)]
+#[doc(alias = "CliServiceImpl")]
 pub struct CliService {
     pub(super) env: Env,
     client: UserClient,
@@ -450,6 +451,7 @@ impl CliService {
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel a change that has been sent.
+    #[doc(alias = "learner2Follower")]
     pub async fn learner_to_follower(
         &self,
         group: &GroupId,

@@ -27,6 +27,7 @@ pub(crate) struct Slot {
 ///
 /// Internal entries, such as configuration changes, are not included. The iterator ends early if
 /// the node is shutting down and its deadline for applying entries has passed.
+#[doc(alias("Iterator", "IteratorImpl"))]
 pub struct Entries<'a> {
     entries: &'a [LogEntry],
     slots: &'a mut [Slot],

@@ -56,6 +56,7 @@ use super::time::{ApplyContext, GroupTime};
 ///     }
 /// }
 /// ```
+#[doc(alias = "StateMachineAdapter")]
 pub trait StateMachine: Send + 'static {
     /// Applies a batch of committed entries, in log order.
     ///

@@ -17,6 +17,7 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 
 /// A collection of values with deadlines. Insertion and cancellation take constant time.
+#[doc(alias = "HashedWheelTimer")]
 pub struct Wheel<T> {
     start: MonoTime,
     tick_nanos: u64,

@@ -64,6 +64,7 @@ options! {
         /// pre-vote. Set this to `false` to campaign again at once. An isolated candidate then
         /// raises its term at every timeout, and deposes the leader when it returns (SOFAJRaft:
         /// true).
+        #[doc(alias = "stepDownWhenVoteTimedout")]
         step_down_when_vote_timedout: bool = true, Any;
         /// Triggers a snapshot when the log has grown by this much since the last snapshot. If the
         /// last snapshot is larger than this value, the log must grow by the size of that snapshot

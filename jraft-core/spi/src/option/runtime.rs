@@ -12,6 +12,7 @@ options! {
     ///
     /// Pass them to `RuntimeBuilder::options`. They are also the `runtime` section of
     /// [`NodeOptions`](super::NodeOptions), so that one file can hold all options.
+    #[doc(alias = "RpcOptions")]
     pub struct RuntimeOptions {
         /// The protocol of all ports and clients of the runtime: `bolt` or `grpc`. The members and
         /// clients of a group must use the same (selected by the class path in Java, so not in

@@ -83,6 +83,7 @@ macro_rules! options {
         pub struct $table:ident {
             $(
                 $(#[doc = $doc:literal])+
+                $(#[doc(alias = $alias:literal)])?
                 $name:ident: $type:ty = $default:expr, $limit:expr
                 $(, because $because:literal)?;
             )+
@@ -97,6 +98,7 @@ macro_rules! options {
                 $(#[doc = $doc])+
                 #[doc = ""]
                 #[doc = concat!("Default: `", stringify!($default), "`.")]
+                $(#[doc(alias = $alias)])?
                 pub $name: $type,
             )+
             $($($(#[doc = $part_doc])+ pub $part: $part_type,)+)?

@@ -47,6 +47,7 @@ pub struct SnapshotFile {
 /// the snapshot. Both fields default to `None`. They correspond to the fields with the same names
 /// in SOFAJRaft's `LocalFileMeta`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[doc(alias = "LocalFileMeta")]
 pub struct FileMeta {
     /// Arbitrary bytes, which only the state machine interprets.
     pub user_meta: Option<Bytes>,

@@ -547,6 +547,7 @@ impl Recovered {
 ///
 /// The value is the output of [`RaftMeta::encode`], which an implementation need not interpret.
 /// Corresponds to SOFAJRaft's `RaftMetaStorage`, but shares the fsyncs of the [`LogStorage`].
+#[doc(alias = "LocalRaftMetaStorage")]
 pub trait RaftMetaStorage: Send + 'static {
     /// Returns the value that was last saved, or `None` if there is none.
     ///

@@ -40,6 +40,7 @@ impl Node {
     ///
     /// # Cancel safety
     /// The request is submitted on the first poll. Dropping the future does not withdraw it.
+    #[doc(alias = "resetElectionTimeoutMs")]
     pub async fn reset_election_timeout(&self, timeout: Duration) -> Result<(), Error> {
         self.check_running()?;
         let timing = Box::new(self.timing_with(timeout)?);

@@ -39,6 +39,7 @@ use crate::tasks::{RejectedTask, Task};
 /// can be used from any thread. It does not keep the node running, and dropping it does not stop
 /// the node. Corresponds to SOFAJRaft's `Node`.
 #[derive(Clone)]
+#[doc(alias = "NodeImpl")]
 pub struct Node {
     inner: Arc<NodeImpl>,
 }
@@ -152,11 +153,13 @@ impl Node {
     }
 
     /// Returns the name of the group.
+    #[doc(alias = "getGroupId")]
     pub fn group(&self) -> &GroupId {
         &self.inner.id.group
     }
 
     /// Returns the ID of this node.
+    #[doc(alias = "getNodeId")]
     pub fn id(&self) -> &PeerId {
         &self.inner.id.peer
     }
@@ -164,6 +167,7 @@ impl Node {
     /// Returns the options that this node was started with. They do not change while it runs.
     ///
     /// For the election timeout that is in effect, use [`Self::election_timeout`].
+    #[doc(alias("getOptions", "getRaftOptions"))]
     pub fn options(&self) -> &NodeOptions {
         &self.inner.options
     }
@@ -178,6 +182,7 @@ impl Node {
     }
 
     /// Returns the current leader, if this node knows one.
+    #[doc(alias = "getLeaderId")]
     pub fn leader(&self) -> Option<PeerId> {
         self.inner.view.leader()
     }
@@ -191,6 +196,7 @@ impl Node {
     /// println!("{} in term {}, applied index {}", status.role, status.term, status.applied);
     /// # }
     /// ```
+    #[doc(alias("getLastLogIndex", "getLastCommittedIndex", "getLastAppliedLogIndex"))]
     pub fn status(&self) -> NodeStatus {
         self.inner.view.status()
     }
@@ -406,6 +412,7 @@ impl Node {
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel a transfer that has started.
+    #[doc(alias = "transferLeadershipTo")]
     pub async fn transfer_leadership(
         &self,
         to: Option<PeerId>,

@@ -25,6 +25,7 @@ impl Node {
     /// A follower learns of a change when it receives the entry, so its result can be outdated.
     /// During a change, the result is the new configuration, which may not be committed yet. It is
     /// empty until a node that waits to be added has received a configuration.
+    #[doc(alias("listPeers", "listLearners"))]
     pub fn members(&self) -> Configuration {
         self.status().conf
     }
@@ -33,6 +34,7 @@ impl Node {
     ///
     /// # Errors
     /// Returns [`Rejection::NotLeader`] or [`Rejection::NotMember`] if this node is not the leader.
+    #[doc(alias("listAlivePeers", "listAliveLearners"))]
     pub fn alive_members(&self) -> Result<Configuration, Rejection> {
         self.list_members(/* only_alive */ true)
     }
@@ -70,6 +72,7 @@ impl Node {
     /// # Cancel safety
     /// Dropping the future does not cancel a change that has started. Use
     /// [`cancel_change`](Self::cancel_change) for that.
+    #[doc(alias("addLearners", "removeLearners", "resetLearners"))]
     pub async fn change_members(
         &self,
         change: ConfigurationChange,

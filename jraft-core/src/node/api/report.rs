@@ -22,6 +22,7 @@ impl NodeImpl {
 
 impl Node {
     /// Returns the node's status and health, and on the leader the progress of each member.
+    #[doc(alias = "describe")]
     pub fn report(&self) -> NodeReport {
         let node = self.inner();
         let now = node.env.clock.now();
@@ -43,6 +44,7 @@ impl Node {
     /// Returns the node's counters, latency histograms and non-default options.
     ///
     /// Calling this once per second has no measurable effect on a busy node.
+    #[doc(alias = "getNodeMetrics")]
     pub fn metrics(&self) -> NodeMetrics {
         let node = self.inner();
         let mut metrics = self.group_metrics();

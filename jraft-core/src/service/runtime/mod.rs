@@ -55,6 +55,7 @@ use crate::sync::Mutex;
 /// and log engines that use it, have been dropped. The runtime does not use the caller's async
 /// executor.
 #[derive(Clone)]
+#[doc(alias = "NodeManager")]
 pub struct Runtime {
     inner: Arc<Inner>,
 }
