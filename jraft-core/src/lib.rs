@@ -110,6 +110,7 @@ pub mod internal;
 pub mod memory;
 mod monitor;
 mod node;
+mod platform;
 mod rejection;
 mod service;
 mod state_machine;
@@ -144,6 +145,8 @@ pub use jraft_spi::{
     Term,
 };
 pub use node::Node;
+#[cfg(feature = "signal")]
+pub use platform::shutdown_signal;
 #[cfg(feature = "tls")]
 pub use service::TlsFiles;
 #[cfg(feature = "tracing")]

@@ -113,7 +113,9 @@ fn port_and_handler_outlive_groups() {
         let port = crate::support::ports::ReservedPort::new();
         let address = port.address();
         let endpoint = endpoint(&address);
-        server.listen(&*format!("0.0.0.0:{}", endpoint.port())).await.unwrap();
+        // Only Linux lets a second socket bind the wildcard address of a reserved port.
+        let host = if cfg!(target_os = "linux") { "0.0.0.0" } else { "127.0.0.1" };
+        server.listen(&*format!("{host}:{}", endpoint.port())).await.unwrap();
         let count = |runtime: Runtime, _| async move {
             Ok(UserMessage::new("count", runtime.nodes().len().to_string()))
         };

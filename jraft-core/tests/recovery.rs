@@ -9,6 +9,7 @@ use std::time::Duration;
 use jraft_core::{AppHandle, RaftGroupBuilder, RaftGroupService};
 use jraft_rpc::internal::PipeNet;
 use jraft_spi::snapshot::{SnapshotTable, TABLE_NAME};
+use jraft_test_support::files::member_dir;
 
 use crate::support::counter::Counter;
 use crate::support::follower::{Follower, TextMachine, install_success};
@@ -79,7 +80,7 @@ pub(crate) fn runtime_on(net: &PipeNet, wal_segment_bytes: u64) -> jraft_core::R
 fn bootstrap_with_snapshot() {
     in_virtual_time(async {
         let dirs = tempfile::tempdir().unwrap();
-        let dir = |name: &str| dirs.path().join(name);
+        let dir = |name: &str| member_dir(dirs.path(), name);
         let net = PipeNet::new();
         let lost_member = start(&net, LOST_MEMBER, LOST_MEMBER, &dir("old"), None).await;
         assert_eq!(lost_member.handle().propose(42).await.unwrap(), 42);
@@ -113,7 +114,7 @@ fn bootstrap_with_snapshot() {
 fn wiped_member_does_not_form_second_group_from_restored_snapshot() {
     in_virtual_time(async {
         let dirs = tempfile::tempdir().unwrap();
-        let dir = |name: &str| dirs.path().join(name);
+        let dir = |name: &str| member_dir(dirs.path(), name);
         let net = PipeNet::new();
         let lost_member = start(&net, LOST_MEMBER, LOST_MEMBER, &dir("old"), None).await;
         lost_member.handle().propose(42).await.unwrap();
@@ -146,7 +147,7 @@ fn wiped_member_does_not_form_second_group_from_restored_snapshot() {
 fn stale_backup_does_not_override_surviving_member() {
     in_virtual_time(async {
         let dirs = tempfile::tempdir().unwrap();
-        let dir = |name: &str| dirs.path().join(name);
+        let dir = |name: &str| member_dir(dirs.path(), name);
         let net = PipeNet::new();
         let lost_member = start(&net, LOST_MEMBER, LOST_MEMBER, &dir("old"), None).await;
         assert_eq!(lost_member.handle().propose(42).await.unwrap(), 42);

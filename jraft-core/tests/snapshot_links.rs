@@ -3,11 +3,12 @@
 #![cfg(feature = "wal")]
 
 use std::fs::{self, File};
-use std::os::unix::fs::{FileExt, symlink};
 use std::path::{Path, PathBuf};
 
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
+use jraft_core::storage::DiskFile;
 use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
+use jraft_test_support::files::symlink;
 
 use crate::support::{TEST_TIMEOUT, in_virtual_time, runtime, test_options};
 
@@ -27,21 +28,21 @@ impl Database {
         fs::create_dir(&dir).unwrap();
         for name in [HARD_LINKED, SYMLINKED] {
             let file = File::create(dir.join(name)).unwrap();
-            file.write_all_at(name.as_bytes(), FILE_SIZE - name.len() as u64).unwrap();
+            file.write_at(FILE_SIZE - name.len() as u64, name.as_bytes()).unwrap();
         }
         Self(dir)
     }
 
     fn link_into(&self, dir: &Path) {
         fs::hard_link(self.0.join(HARD_LINKED), dir.join(HARD_LINKED)).unwrap();
-        symlink(self.0.join(SYMLINKED), dir.join(SYMLINKED)).unwrap();
+        symlink(self.0.join(SYMLINKED), dir.join(SYMLINKED));
     }
 
     fn assert_intact(&self) {
         for name in [HARD_LINKED, SYMLINKED] {
             let (file, mut tail) = (File::open(self.0.join(name)).unwrap(), vec![0; name.len()]);
             assert_eq!(file.metadata().unwrap().len(), FILE_SIZE, "{name}");
-            file.read_exact_at(&mut tail, FILE_SIZE - name.len() as u64).unwrap();
+            file.read_exact_at(FILE_SIZE - name.len() as u64, &mut tail).unwrap();
             assert_eq!(tail, name.as_bytes());
         }
     }
@@ -69,6 +70,7 @@ impl StateMachine for Database {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "Windows needs a privilege for symbolic links")]
 fn removing_snapshot_keeps_linked_files() {
     let dirs = tempfile::tempdir().unwrap();
     let database = Database::new(dirs.path().join("database"));
@@ -84,7 +86,7 @@ fn removing_snapshot_keeps_linked_files() {
     let partial_snapshot = data_dir.join("snapshot/1-db/temp");
     fs::create_dir_all(&partial_snapshot).unwrap();
     database.link_into(&partial_snapshot);
-    symlink(&database.0, partial_snapshot.join("directory")).unwrap();
+    symlink(&database.0, partial_snapshot.join("directory"));
     in_virtual_time(async {
         for _ in 0..2 {
             let service = start().await;

@@ -97,7 +97,7 @@ fn rejects_file_names_outside_snapshot() {
             ("a/../../../../outside_file", dot_component),
             ("..", dot_component),
             (".", dot_component),
-            (&*outside_file, "has an empty component"),
+            (&*outside_file, if cfg!(windows) { "a backslash" } else { "has an empty component" }),
             ("", "has an empty component"),
             ("a/", "has an empty component"),
             ("..\\outside_file", "a backslash"),
@@ -117,10 +117,14 @@ fn rejects_file_names_outside_snapshot() {
         }
         // If the temporary snapshot directory is a symlink, the directory that it points to must
         // not be modified.
-        let (outside, draft_dir) = (fixture.root_dir.path().join("outside"), "data/snapshot/temp");
+        let outside = fixture.root_dir.path().join("outside");
         std::fs::create_dir(&outside).unwrap();
         std::fs::write(outside.join("state"), "original").unwrap();
-        std::os::unix::fs::symlink(&outside, fixture.root_dir.path().join(draft_dir)).unwrap();
+        #[cfg(unix)] // Windows needs a privilege for symbolic links.
+        jraft_test_support::files::symlink(
+            &outside,
+            fixture.root_dir.path().join("data/snapshot/temp"),
+        );
         assert_eq!(
             fixture.follower.install(&RemoteSnapshot::new(15, "fifteen"), 1).await,
             install_success(1)

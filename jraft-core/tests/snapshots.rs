@@ -354,7 +354,7 @@ impl StateMachine for InvalidFileName {
     }
 }
 
-#[cfg(all(feature = "wal", target_os = "linux"))]
+#[cfg(all(feature = "wal", target_os = "linux"))] // Only Linux allows such a name.
 #[test]
 fn non_utf8_file_name_fails_only_one_snapshot() {
     in_virtual_time(async {

@@ -4,6 +4,7 @@
 use std::net::TcpStream;
 
 use jraft_core::{AppHandle, RaftGroupBuilder, RaftGroupService, StartError};
+use jraft_test_support::files::member_dir;
 
 #[cfg(feature = "bolt")]
 use {crate::recovery::builder, crate::support::sleep_ms, jraft_rpc::internal::PipeNet};
@@ -47,7 +48,7 @@ fn members_with_different_initial_configurations_do_not_bootstrap() {
     in_virtual_time(async {
         let (dirs, net) = (tempfile::tempdir().unwrap(), PipeNet::new());
         let start = async |address: &str, conf: &str| {
-            let builder = builder(&net, address, conf, &dirs.path().join(address));
+            let builder = builder(&net, address, conf, &member_dir(dirs.path(), address));
             builder.start_app(Counter::default()).await.unwrap()
         };
         let a = start("a:1", "a:1,b:1,c:1").await;
@@ -77,7 +78,7 @@ fn names_member_of_destroyed_group_that_prevents_bootstrap() {
     in_virtual_time(async {
         let (dirs, net) = (tempfile::tempdir().unwrap(), PipeNet::new());
         let start = async |address: &str, conf: &str| {
-            let builder = builder(&net, address, conf, &dirs.path().join(address));
+            let builder = builder(&net, address, conf, &member_dir(dirs.path(), address));
             builder.start_app(Counter::default()).await.unwrap()
         };
         let (a, old) = (start("a:1", "a:1,old:1").await, start("old:1", "a:1,old:1").await);
@@ -98,6 +99,7 @@ fn names_member_of_destroyed_group_that_prevents_bootstrap() {
 }
 
 #[test]
+#[cfg_attr(target_os = "macos", ignore = "macOS has no address 127.0.0.2")]
 fn unbindable_address_error_suggests_listen_address() {
     // Runs in real time, because the test opens real TCP sockets to check which addresses are
     // bound.

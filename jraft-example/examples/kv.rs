@@ -1,9 +1,10 @@
 //! A replicated key-value store with an HTTP API on every member. Run these in three terminals:
 //!
 //! ```sh
-//! cargo run --example kv -- 127.0.0.1:9081 127.0.0.1:8081 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/kv1
-//! cargo run --example kv -- 127.0.0.1:9082 127.0.0.1:8082 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/kv2
-//! cargo run --example kv -- 127.0.0.1:9083 127.0.0.1:8083 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/kv3
+//! cargo run --example kv -- 127.0.0.1:9081 127.0.0.1:8081
+//! 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/kv1 cargo run --example kv -- 127.0.0.1:9082
+//! 127.0.0.1:8082 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/kv2 cargo run --example kv --
+//! 127.0.0.1:9083 127.0.0.1:8083 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/kv3
 //! ```
 //!
 //! Then, in a fourth terminal:
@@ -28,7 +29,6 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use jraft_core::{App, AppHandle, RaftGroupService};
 use serde::{Deserialize, Serialize};
-use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Store(BTreeMap<String, String>);
@@ -114,12 +114,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let listener = tokio::net::TcpListener::bind(http.as_str()).await?;
     println!("listening on http://{http}");
 
-    let mut terminate = signal(SignalKind::terminate())?; // from systemd, Docker or Kubernetes
     tokio::select! {
         result = async { axum::serve(listener, routes).await } => result?,
         error = service.stopped() => return Err(error.into()),
-        _ = tokio::signal::ctrl_c() => {}
-        _ = terminate.recv() => {}
+        _ = jraft_core::shutdown_signal()? => {} // Ctrl-C or SIGTERM
     }
     // A leader transfers leadership before it exits, so clients see no errors.
     service.shutdown().await?;

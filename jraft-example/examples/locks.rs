@@ -44,7 +44,6 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::{Router, routing};
 use jraft_core::{App, AppHandle, ApplyContext, GroupTime, RaftGroupService};
 use serde::{Deserialize, Serialize};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::SetOnce;
 
 /// Set when the process is asked to exit.
@@ -203,15 +202,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let listener = tokio::net::TcpListener::bind(http.as_str()).await?;
     println!("listening on http://{http}");
 
-    let mut terminate = signal(SignalKind::terminate())?; // from systemd, Docker or Kubernetes
     let server = axum::serve(listener, routes).with_graceful_shutdown(async {
         SHUTDOWN.wait().await;
     });
     let server = tokio::spawn(server.into_future());
     tokio::select! {
         error = service.stopped() => return Err(error.into()),
-        _ = tokio::signal::ctrl_c() => {}
-        _ = terminate.recv() => {}
+        _ = jraft_core::shutdown_signal()? => {} // Ctrl-C or SIGTERM
     }
 
     // Finish the requests in progress while the node still runs, but do not wait for a client that

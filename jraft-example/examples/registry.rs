@@ -2,9 +2,10 @@
 //! three terminals, from the repository root:
 //!
 //! ```sh
-//! cargo run --example registry -- 127.0.0.1:9081 127.0.0.1:8081 127.0.0.1:8081,127.0.0.1:8082 data/registry1
-//! cargo run --example registry -- 127.0.0.1:9082 127.0.0.1:8082 127.0.0.1:8081,127.0.0.1:8082 data/registry2
-//! cargo run --example registry -- 127.0.0.1:9083 127.0.0.1:8083 127.0.0.1:8081,127.0.0.1:8082 data/registry3
+//! cargo run --example registry -- 127.0.0.1:9081 127.0.0.1:8081 127.0.0.1:8081,127.0.0.1:8082
+//! data/registry1 cargo run --example registry -- 127.0.0.1:9082 127.0.0.1:8082
+//! 127.0.0.1:8081,127.0.0.1:8082 data/registry2 cargo run --example registry -- 127.0.0.1:9083
+//! 127.0.0.1:8083 127.0.0.1:8081,127.0.0.1:8082 data/registry3
 //! ```
 //!
 //! Then, in a fourth terminal:
@@ -37,7 +38,6 @@ use axum::http::StatusCode;
 use axum::{Router, routing};
 use jraft_core::{App, AppHandle, ApplyContext, GroupTime, RaftGroupService};
 use serde::{Deserialize, Serialize};
-use tokio::signal::unix::{SignalKind, signal};
 
 const LEASE: Duration = Duration::from_secs(10);
 /// A long poll ends after this time, so that no proxy closes it.
@@ -173,12 +173,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("listening on http://{http}");
 
     // A shutdown closes the open polls. Their clients retry on another member, and miss nothing.
-    let mut terminate = signal(SignalKind::terminate())?; // from systemd, Docker or Kubernetes
     tokio::select! {
         result = async { axum::serve(listener, routes).await } => result?,
         error = service.stopped() => return Err(error.into()),
-        _ = tokio::signal::ctrl_c() => {}
-        _ = terminate.recv() => {}
+        _ = jraft_core::shutdown_signal()? => {} // Ctrl-C or SIGTERM
     }
     Ok(service.shutdown().await?)
 }

@@ -25,6 +25,7 @@ pub mod features;
 pub mod ledger;
 pub mod load;
 pub mod logging;
+mod platform;
 pub mod protocol;
 pub mod real_time;
 pub mod server;
@@ -34,3 +35,8 @@ pub mod settings;
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 pub struct Readme;
+
+/// Compiles the complete programs of the book as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/develop/programs.md")]
+pub struct Programs;

@@ -47,7 +47,7 @@ pub fn random() -> u64 {
 /// The exit code after an interrupt. By shell convention, it is 128 plus the number of SIGINT.
 pub const INTERRUPTED: u8 = 130;
 
-/// Returns a future that resolves with the signal's name on Ctrl-C, SIGTERM or SIGHUP.
+/// Like [`jraft_core::shutdown_signal`], but SIGHUP always counts, so that a demo cleans up.
 ///
 /// The handlers are installed by this call, not on the first poll, so an early signal does not kill
 /// the process.
@@ -55,15 +55,12 @@ pub const INTERRUPTED: u8 = 130;
 /// # Errors
 /// Returns an error if a handler cannot be installed.
 pub fn shutdown_signal() -> std::io::Result<impl Future<Output = &'static str>> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut hang_up = signal(SignalKind::hangup())?;
+    let shutdown = jraft_core::shutdown_signal()?;
+    let hang_up = crate::platform::hang_up()?;
     Ok(async move {
         tokio::select! {
-            _ = interrupt.recv() => "Ctrl-C",
-            _ = terminate.recv() => "SIGTERM",
-            _ = hang_up.recv() => "SIGHUP",
+            name = shutdown => name,
+            _ = hang_up => "SIGHUP",
         }
     })
 }

@@ -7,5 +7,6 @@ mod bank;
 mod cluster;
 mod deploy;
 mod examples;
+mod output;
 mod programs;
 mod support;

@@ -1,13 +1,14 @@
 //! Runs the cluster demo briefly, and checks that it leaves no process behind, regardless of how it
 //! exits.
-#![cfg(target_os = "linux")]
+#![cfg(target_os = "linux")] // The tests find the processes in `/proc`.
 
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 use jraft_test_support::process::{Process, Signal};
 
-use crate::support::processes::{CLUSTER, count_processes, run, start, stderr, stdout, wait_until};
+use crate::support::processes::{CLUSTER, run, start, stderr, stdout, wait_until};
 
 /// Arguments for the demo binary `CLUSTER` that make a run short.
 const FAST_OPTIONS: [&str; 6] = [
@@ -18,6 +19,16 @@ const FAST_OPTIONS: [&str; 6] = [
     "--set",
     "wal_segment_bytes=1048576",
 ];
+
+/// Returns the number of processes with `path` in their command line.
+fn count_processes(path: &Path) -> usize {
+    let path = path.to_str().unwrap();
+    let processes = fs::read_dir("/proc").unwrap().filter_map(Result::ok);
+    processes
+        .filter_map(|process| fs::read(process.path().join("cmdline")).ok())
+        .filter(|line| String::from_utf8_lossy(line).contains(path))
+        .count()
+}
 
 #[test]
 #[ignore = "takes half a minute"]
@@ -103,7 +114,7 @@ fn removes_temp_dir_after_interrupt() {
     child.signal(Signal::Interrupt);
     let output = child.wait_with_output();
     assert_eq!(output.status.code(), Some(130), "{}{}", stdout(&output), stderr(&output));
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
 #[test]
@@ -112,5 +123,5 @@ fn removes_temp_dir_after_full_run() {
     let dir = tempfile::tempdir().unwrap();
     let output = start_demo(dir.path(), &["--seconds", "3"]).wait_with_output();
     assert!(output.status.success(), "{}{}", stdout(&output), stderr(&output));
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }

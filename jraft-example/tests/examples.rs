@@ -1,6 +1,6 @@
 //! Runs the examples as processes.
-#![cfg(target_os = "linux")]
 
+use std::env::consts::EXE_EXTENSION;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use jraft_core::admin::CliService;
 use jraft_core::{GroupTime, RequestId, Runtime};
 use jraft_example::cluster::{Cluster, reserve_ports};
 use jraft_example::{real_time, settings::Settings};
+use jraft_test_support::files::member_dir;
 use jraft_test_support::process::{Process, Signal, run};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -32,7 +33,7 @@ async fn client_example_calls_counter_cluster() {
 /// itself, except when it is given a filter.
 fn example(name: &str) -> PathBuf {
     let profile_dir = Path::new(env!("CARGO_BIN_EXE_counter-server")).parent().unwrap();
-    let program = profile_dir.join("examples").join(name);
+    let program = profile_dir.join("examples").join(name).with_extension(EXE_EXTENSION);
     if is_up_to_date(&program).unwrap_or(false) {
         return program;
     }
@@ -397,6 +398,7 @@ async fn locks_expire_and_retries_are_idempotent() {
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "needs Unix signals")]
 async fn locks_exits_on_sigterm_while_client_waits() {
     let dir = tempfile::tempdir().unwrap();
     let me = free_address();
@@ -437,6 +439,7 @@ async fn watch_survives_snapshot_and_reports_change() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "Windows does not move a directory that is in use")]
 fn kv_prints_readable_error_when_node_fails() {
     let dir = tempfile::tempdir().unwrap();
     let (me, data) = (free_address(), dir.path().join("data"));
@@ -564,12 +567,7 @@ fn many_groups_are_created_restarted_and_destroyed() {
     let start = || {
         let peers = addresses.join(",");
         let start = |me: &String| {
-            ConsoleMember::start(
-                &example("many_groups"),
-                me,
-                &peers,
-                &dir.path().join(me.replace(':', "_")),
-            )
+            ConsoleMember::start(&example("many_groups"), me, &peers, &member_dir(dir.path(), me))
         };
         let mut members = addresses.each_ref().map(start);
         // A member responds once it listens.

@@ -1,8 +1,5 @@
 //! Tests the exit status, output and error messages of the binaries.
-#![cfg(target_os = "linux")]
 
-use std::os::unix::net::UnixDatagram;
-use std::process::Command;
 use std::time::Duration;
 
 use crate::support::processes::{
@@ -13,7 +10,10 @@ use jraft_example::cluster::{Cluster, find_leader, reserve_ports};
 use jraft_example::counter::{Add, Stats};
 use jraft_example::real_time;
 use jraft_example::settings::Settings;
-use jraft_test_support::process::{Process, Signal};
+use jraft_test_support::process::Signal;
+
+/// A directory that cannot be created, because its parent is a file.
+const UNUSABLE_DIR: &str = "Cargo.toml/x";
 
 /// Starts three servers with short election timeouts and the given options. Returns the cluster and
 /// the index of its leader.
@@ -104,7 +104,7 @@ fn election_demo_prints_log_lines_of_nodes_and_summary() {
 /// `cargo test --workspace` enables the features, and `cargo test` does not.
 #[test]
 fn argument_for_missing_feature_names_that_feature() {
-    let server = ["/proc/x", "counter", "127.0.0.1:1", "-"];
+    let server = [UNUSABLE_DIR, "counter", "127.0.0.1:1", "-"];
     for (feature, is_enabled, arguments) in [
         ("tls", cfg!(feature = "tls"), &["--cert", "c", "--key", "k", "--ca", "a"][..]),
         ("on-disk", cfg!(feature = "on-disk"), &["--on-disk"]),
@@ -137,27 +137,29 @@ fn unreachable_group_exits_as_rejected() {
         "run `jraft-admin 127.0.0.1:1 -g counter why` to check whether the group has a leader\n";
     assert!(stderr(&output).ends_with(hint), "{}", stderr(&output));
     assert_eq!(stdout(&output), "");
-    assert_eq!(run_watch_until("127.0.0.1:1", |_| true), Some(1));
+    assert_watch_exits_with(1, "127.0.0.1:1", |_| true);
 }
 
 /// Runs the client's `watch` command until it prints a line that satisfies `condition`. Then sends
-/// it SIGINT and returns its exit status.
-fn run_watch_until(peers: &str, condition: impl Fn(&str) -> bool) -> Option<i32> {
+/// it SIGINT, and checks its exit status. Windows has no such signal.
+fn assert_watch_exits_with(status: i32, peers: &str, condition: impl Fn(&str) -> bool) {
     let mut watch = processes::start(CLIENT, &["counter", peers, "watch", "--every-ms", "50"]);
     watch.wait_for_line(|line| !line.is_empty() && condition(line));
-    watch.signal(Signal::Interrupt);
-    watch.wait().code()
+    if cfg!(unix) {
+        watch.signal(Signal::Interrupt);
+        assert_eq!(watch.wait().code(), Some(status));
+    }
 }
 
 #[test]
 fn file_errors_include_path() {
     for (program, arguments) in [
-        (SERVER, &["/proc/x/1", "counter", "127.0.0.1:1", "-"][..]),
-        (CLUSTER, &["--data", "/proc/x"]),
+        (SERVER, &[UNUSABLE_DIR, "counter", "127.0.0.1:1", "-"][..]),
+        (CLUSTER, &["--data", UNUSABLE_DIR]),
     ] {
         let output = run(program, arguments);
         assert_eq!(output.status.code(), Some(1), "{arguments:?}");
-        assert!(stderr(&output).contains("/proc/x"), "{}", stderr(&output));
+        assert!(stderr(&output).contains(UNUSABLE_DIR), "{}", stderr(&output));
     }
 }
 
@@ -211,7 +213,7 @@ async fn three_servers_serve_all_client_commands() {
 
     let counter = format!("counter {total},");
     let has_leader = |line: &str| line.contains(" leader of term") && line.contains(&counter);
-    assert_eq!(run_watch_until(&peers, has_leader), Some(0));
+    assert_watch_exits_with(0, &peers, has_leader);
 
     // Without a majority, an addition is either rejected (status 1) or has an unknown outcome
     // (status 3).
@@ -285,6 +287,7 @@ fn server_prints_options_and_exits_on_eof() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "needs Unix signals")]
 fn sigterm_shuts_server_down_gracefully() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data").display().to_string();
@@ -298,41 +301,4 @@ fn sigterm_shuts_server_down_gracefully() {
     assert!(output.status.success(), "{}", stderr(&output));
     assert!(stdout(&output).ends_with("exiting: SIGTERM\n"), "{}", stdout(&output));
     assert!(!is_listening());
-}
-
-/// Reads the server's output until all `phrases` have appeared, in any order. The output goes to a
-/// datagram socket, so each write arrives separately. Asserts that each write ends with a newline.
-fn read_lines_until(phrases: &[&str], receiver: &UnixDatagram) {
-    let mut missing = phrases.to_vec();
-    let mut buf = vec![0; 1 << 16];
-    while !missing.is_empty() {
-        let length = match receiver.recv(&mut buf) {
-            // A `recv` with a timeout is interrupted by any signal, such as the SIGCHLD when
-            // another test's child process exits.
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
-            length => length.expect("the server must write another line"),
-        };
-        let text = str::from_utf8(&buf[..length]).unwrap();
-        assert!(text.ends_with('\n'), "partial line: {text:?}");
-        missing.retain(|phrase| !text.contains(phrase));
-    }
-}
-
-#[test]
-fn writes_each_line_atomically() {
-    let (receiver, sender) = UnixDatagram::pair().unwrap();
-    receiver.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    let me = format!("127.0.0.1:{}", reserve_ports(1).unwrap()[0]);
-    let start = || {
-        let mut server = Command::new(SERVER);
-        server.arg(dir.path()).args(["counter", &me, &me]);
-        Process::start_with_socket(&mut server, sender.try_clone().unwrap())
-    };
-    let _first = start();
-    read_lines_until(&["ready", "to leader (term"], &receiver);
-    // A second server fails because the data directory is in use. Its error must also be written as
-    // a whole line.
-    let _second = start();
-    read_lines_until(&["is in use"], &receiver);
 }

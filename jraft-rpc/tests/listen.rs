@@ -19,6 +19,7 @@ async fn ping(server: &Server, host: &str) -> Result<RaftResponse, RpcError> {
 }
 
 #[test]
+#[cfg_attr(target_os = "macos", ignore = "macOS has no address 127.0.0.2")]
 fn binds_only_given_address() {
     run(async {
         let first_server = listen("127.0.0.1:0").await;
@@ -31,6 +32,7 @@ fn binds_only_given_address() {
 }
 
 #[test]
+#[cfg_attr(target_os = "macos", ignore = "macOS has no address 127.0.0.2")]
 fn binds_addresses_of_host_name() {
     run(async {
         let server = listen("localhost:0").await;
@@ -41,6 +43,7 @@ fn binds_addresses_of_host_name() {
 }
 
 #[test]
+#[cfg_attr(target_os = "macos", ignore = "macOS has no address 127.0.0.2")]
 fn wildcard_binds_all_addresses() {
     run(async {
         for endpoint in ["0.0.0.0:0", "[::]:0"] {

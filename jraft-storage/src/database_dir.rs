@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use jraft_spi::GroupId;
 
-use crate::disk::{Disk, DiskFile, RealDisk, create_dir_durable, private_file, shrink_in_steps};
+use crate::disk::{Disk, DiskFile, RealDisk, create_dir_durable, shrink_in_steps};
+use crate::platform::{self, open_dir, private_file};
 
 /// The size of the ballast file.
 const BALLAST_BYTES: u64 = 32 << 20;
@@ -40,7 +41,15 @@ impl DatabaseDir {
 
     /// Durably creates the directory of `group`, unless it exists.
     pub fn create_group(&self, group: &GroupId) -> io::Result<PathBuf> {
-        create(self.0.join("groups").join(group.as_str()))
+        let dir = create(self.0.join("groups").join(group.as_str()))?;
+        match name_in_other_case(&dir) {
+            None => Ok(dir),
+            Some(other) => Err(io::Error::other(format!(
+                "the groups {group} and {other} cannot share {}, because its file system ignores \
+                 the case of names: rename one of them",
+                self.0.display()
+            ))),
+        }
     }
 
     /// Durably creates the directory that all groups share, unless it exists.
@@ -57,16 +66,17 @@ impl DatabaseDir {
     /// Atomically and durably marks the database of `group` as destroyed, if there is one.
     pub fn mark_destroyed(&self, group: &GroupId) -> io::Result<()> {
         let groups = self.0.join("groups");
-        if !groups.join(group.as_str()).try_exists()? {
+        let dir = groups.join(group.as_str());
+        if !dir.try_exists()? || name_in_other_case(&dir).is_some() {
             return Ok(());
         }
         // A rename replaces only an empty directory.
         self.delete_files_of(group)?;
         let destroyed = create(self.0.join("destroyed"))?;
         // Opened first, because a retry after the rename would not make it durable.
-        let source_dir = File::open(&groups)?;
-        let target_dir = File::open(&destroyed)?;
-        fs::rename(groups.join(group.as_str()), destroyed.join(group.as_str()))?;
+        let source_dir = open_dir(&groups)?;
+        let target_dir = open_dir(&destroyed)?;
+        fs::rename(dir, destroyed.join(group.as_str()))?;
         sync(&target_dir)?;
         sync(&source_dir)
     }
@@ -101,7 +111,7 @@ impl DatabaseDir {
         let destroyed = self.0.join("destroyed");
         // Opened first, because a retry would not find the mark, and so not make its removal
         // durable. A mark that returns after a crash would delete a new group of that name.
-        let dir = File::open(&destroyed)?;
+        let dir = open_dir(&destroyed)?;
         remove(&destroyed.join(group.as_str()))?;
         sync(&dir)
     }
@@ -142,13 +152,7 @@ impl DatabaseDir {
         }
         let is_complete = path.metadata().is_ok_and(|file| file.len() == BALLAST_BYTES);
         if !is_complete && free_bytes > min_free_bytes + 2 * BALLAST_BYTES {
-            let flags = rustix::fs::FallocateFlags::empty();
-            rustix::fs::fallocate(
-                private_file().create(true).open(path)?,
-                flags,
-                0,
-                BALLAST_BYTES,
-            )?;
+            platform::allocate(&private_file().create(true).open(path)?, BALLAST_BYTES)?;
         }
         Ok(())
     }
@@ -170,8 +174,7 @@ impl SpillFile {
 
     /// Fills `buffer` with the bytes at `offset`.
     pub fn read_exact_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let len = self.0.read_at(offset, buffer)?;
-        if len == buffer.len() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+        self.0.read_exact_at(offset, buffer)
     }
 }
 
@@ -193,6 +196,15 @@ fn create(dir: PathBuf) -> io::Result<PathBuf> {
     Ok(dir)
 }
 
+/// Returns the actual name of `dir` if that differs only in case, as it can on Windows and macOS.
+fn name_in_other_case(dir: &Path) -> Option<String> {
+    let requested = dir.file_name()?;
+    let resolved = dir.canonicalize().ok()?;
+    let actual = resolved.file_name()?;
+    let differs_in_case = actual != requested && actual.eq_ignore_ascii_case(requested);
+    differs_in_case.then(|| actual.to_string_lossy().into_owned())
+}
+
 /// Hides the kind of an error, so that a failed fsync is never taken for one that can be retried.
 fn sync(dir: &File) -> io::Result<()> {
     dir.sync_all().map_err(io::Error::other)
@@ -211,5 +223,26 @@ fn ignore_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
         result => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_whose_names_differ_in_case_never_share_a_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let databases = DatabaseDir(root.path().to_owned());
+        let [lower, upper]: [GroupId; 2] = ["orders", "Orders"].map(|name| name.parse().unwrap());
+        let file = databases.create_group(&lower).unwrap().join("data");
+        fs::write(&file, "rows").unwrap();
+
+        match databases.create_group(&upper) {
+            Ok(dir) => assert!(!dir.join("data").exists()),
+            Err(error) => assert!(error.to_string().contains("Orders and orders"), "{error}"),
+        }
+        databases.mark_destroyed(&upper).unwrap();
+        assert!(file.exists());
     }
 }

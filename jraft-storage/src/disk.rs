@@ -6,16 +6,17 @@
 use std::collections::hash_map::RandomState;
 use std::ffi::OsString;
 use std::fmt;
-use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::hash::BuildHasher;
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
+
+use crate::platform::{self, private_dir, private_file};
 
 /// A file system. [`RealDisk`] is the production implementation.
 ///
@@ -60,7 +61,8 @@ pub trait Disk: Send + Sync + 'static {
     /// Removes a file and returns an open handle to it, so that the caller can free its space
     /// incrementally by truncating it.
     ///
-    /// Returns `None` if the file has other hard links, is not a regular file, or cannot be opened.
+    /// Returns `None` if the file may have other hard links, is not a regular file, or cannot be
+    /// opened.
     ///
     /// # Errors
     ///
@@ -160,6 +162,16 @@ pub trait DiskFile: Send + Sync {
     /// Returns any I/O error except [`io::ErrorKind::Interrupted`], which is retried. `EIO` and
     /// [`io::ErrorKind::InvalidData`] mean that the bytes may be lost.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
+    /// Fills `buf` with the bytes at `offset`.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`DiskFile::read_at`], or with [`io::ErrorKind::UnexpectedEof`] if the file is
+    /// too short.
+    fn read_exact_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        let len = self.read_at(offset, buf)?;
+        if len == buf.len() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    }
     /// Writes all of `bytes` at byte `offset`.
     ///
     /// # Errors
@@ -192,8 +204,8 @@ pub trait DiskLock: Send + Sync {
     fn is_removed(&self) -> bool;
 }
 
-/// The operating system's file system. Only their owner can access the files and directories that
-/// it creates.
+/// The operating system's file system. On Unix, only their owner can access the files and
+/// directories that it creates.
 #[derive(Debug, Default)]
 pub struct RealDisk {
     /// Seeded on first use, so that a runtime with another disk reads no entropy.
@@ -206,22 +218,6 @@ impl RealDisk {
     pub fn new() -> Self {
         Self::default()
     }
-}
-
-/// Returns the options with which a new file is accessible only to its owner.
-#[doc(hidden)]
-pub fn private_file() -> OpenOptions {
-    let mut options = OpenOptions::new();
-    options.read(true).write(true).mode(0o600);
-    options
-}
-
-/// Returns the builder with which a new directory is accessible only to its owner.
-#[doc(hidden)]
-pub fn private_dir() -> DirBuilder {
-    let mut builder = DirBuilder::new();
-    builder.mode(0o700);
-    builder
 }
 
 impl Disk for RealDisk {
@@ -255,13 +251,7 @@ impl Disk for RealDisk {
     }
 
     fn unlink_and_open(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>> {
-        let is_file = std::fs::symlink_metadata(path)?.is_file();
-        // A file that cannot be opened can still be removed.
-        let file = if is_file { OpenOptions::new().write(true).open(path).ok() } else { None };
-        std::fs::remove_file(path)?;
-        // Check the link count only after unlinking: the path is gone by then, so no hard link can
-        // be added after the check.
-        let file = file.filter(|file| file.metadata().is_ok_and(|metadata| metadata.nlink() == 0));
+        let file = platform::unlink_and_open(path)?;
         Ok(file.map(|file| -> Arc<dyn DiskFile> { Arc::new(file) }))
     }
 
@@ -295,7 +285,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        File::open(dir)?.sync_all()
+        platform::open_dir(dir)?.sync_all()
     }
 
     fn lock(&self, file: &Path) -> Result<Box<dyn DiskLock>, StorageError> {
@@ -303,22 +293,19 @@ impl Disk for RealDisk {
     }
 
     fn space(&self, dir: &Path) -> io::Result<FileSystemSpace> {
-        let system = rustix::fs::statvfs(dir)?;
-        Ok(FileSystemSpace {
-            free_bytes: system.f_bavail * system.f_frsize,
-            total_bytes: system.f_blocks * system.f_frsize,
-        })
+        platform::space(dir)
     }
 
     /// Opens no file, because closing one would release SQLite's locks on it.
     fn used_bytes(&self, path: &Path) -> u64 {
-        let size_of_entry = |entry: std::fs::DirEntry| match entry.metadata() {
+        // On Windows, `DirEntry::metadata` has an outdated length for a file that is open.
+        let size_of_entry = |entry: std::fs::DirEntry| match entry.path().symlink_metadata() {
             Ok(metadata) if metadata.is_dir() => self.used_bytes(&entry.path()),
-            metadata => metadata.map_or(0, |file| file.blocks() * 512),
+            metadata => metadata.map_or(0, |file| platform::allocated_bytes(&file)),
         };
         match std::fs::read_dir(path) {
             Ok(entries) => entries.flatten().map(size_of_entry).sum(),
-            Err(_) => path.metadata().map_or(0, |file| file.blocks() * 512),
+            Err(_) => path.metadata().map_or(0, |file| platform::allocated_bytes(&file)),
         }
     }
 
@@ -340,7 +327,7 @@ impl DiskFile for File {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         let mut total = 0;
         while total < buf.len() {
-            match FileExt::read_at(self, &mut buf[total..], offset + total as u64) {
+            match platform::read_at(self, offset + total as u64, &mut buf[total..]) {
                 Ok(0) => break,
                 Ok(len) => total += len,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -351,7 +338,16 @@ impl DiskFile for File {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.write_all_at(bytes, offset)
+        let mut total = 0;
+        while total < bytes.len() {
+            match platform::write_at(self, offset + total as u64, &bytes[total..]) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(len) => total += len,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -368,9 +364,9 @@ impl DiskFile for File {
     }
 }
 
-/// An `flock` lock. It belongs to the open file description, so it also excludes other users of the
-/// directory in the same process. The operating system releases it when the process exits or is
-/// killed.
+/// A lock of `flock` or `LockFileEx`. It belongs to the open file, so it also excludes other users
+/// of the directory in the same process. The operating system releases it when the process exits or
+/// is killed.
 struct RealLock {
     file: File,
     path: PathBuf,
@@ -382,15 +378,15 @@ impl DiskLock for RealLock {
     /// also have no links left, or the file at the path must be unlocked. Errors other than
     /// `NotFound` are inconclusive and yield `false`.
     fn is_removed(&self) -> bool {
-        match (std::fs::metadata(&self.path), self.file.metadata()) {
-            (Err(error), _) => error.kind() == io::ErrorKind::NotFound,
-            (Ok(at_path), Ok(locked_file)) => {
-                let is_unlocked =
-                    || File::open(&self.path).is_ok_and(|file| file.try_lock().is_ok());
-                (at_path.dev(), at_path.ino()) != (locked_file.dev(), locked_file.ino())
-                    && (locked_file.nlink() == 0 || is_unlocked())
+        let at_path = match File::open(&self.path) {
+            Ok(file) => file,
+            Err(error) => return error.kind() == io::ErrorKind::NotFound,
+        };
+        match (platform::identify(&at_path), platform::identify(&self.file)) {
+            (Ok(found), Ok(locked)) => {
+                found.id != locked.id && (locked.links == 0 || at_path.try_lock().is_ok())
             }
-            (Ok(_), Err(_)) => false,
+            _ => false,
         }
     }
 }
@@ -436,7 +432,8 @@ fn holder(file: &File) -> String {
             format!("{text}, which is the ID of this process. {SAME_PROCESS_HINT}")
         }
         Ok(text) if !text.is_empty() => text.to_owned(),
-        _ => "another process".to_owned(),
+        // On Windows, a lock also keeps others from reading the file.
+        _ => format!("another process, or by this one. {SAME_PROCESS_HINT}"),
     }
 }
 
@@ -536,8 +533,7 @@ pub(crate) fn read_or_fill_pages(
 
 /// Returns whether a read may have failed on a bad sector or on a checksum of the file system.
 fn is_bad_sector(error: &io::Error) -> bool {
-    const EIO: i32 = 5;
-    error.raw_os_error() == Some(EIO) || error.kind() == io::ErrorKind::InvalidData
+    platform::is_media_error(error) || error.kind() == io::ErrorKind::InvalidData
 }
 
 /// The unit in which the operating system reports unreadable data.
@@ -729,7 +725,10 @@ mod tests {
     }
 
     #[test]
+    #[cfg(unix)] // Windows has no file modes.
     fn only_the_owner_can_access_new_files_and_directories() {
+        use std::os::unix::fs::MetadataExt;
+
         let root = tempfile::tempdir().unwrap();
         let disk = RealDisk::new();
         disk.create_dir_all(&root.path().join("a/b")).unwrap();

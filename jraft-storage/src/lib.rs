@@ -43,6 +43,8 @@
 mod data_dir;
 mod database_dir;
 mod disk;
+#[doc(hidden)]
+pub mod platform;
 mod proto_file;
 mod recorder;
 #[cfg(any(test, feature = "sim"))]
@@ -59,7 +61,7 @@ pub use data_dir::MACHINE_FILE;
 pub use data_dir::recover::Restore;
 pub use data_dir::{DataDir, DataDirEngine};
 pub use database_dir::{DatabaseDir, SpillFile};
-pub use disk::{Disk, DiskFile, DiskLock, FileSystemSpace, RealDisk, private_dir, private_file};
+pub use disk::{Disk, DiskFile, DiskLock, FileSystemSpace, RealDisk};
 pub use snapshot::FileSnapshotStorage;
 pub use snapshot::stream::FileStream;
 pub use snapshot::table::encode as encode_table;

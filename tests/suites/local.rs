@@ -1,7 +1,7 @@
 //! Durability tests that kill processes with SIGKILL, using real files and sockets.
 //!
 //! The example programs have their own tests, which cover their output and graceful shutdown.
-#![cfg(unix)]
+#![cfg(unix)] // The tests send signals.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod builds;
@@ -14,6 +14,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use jraft_test_support::files::member_dir;
 use jraft_test_support::process::{Process, Signal};
 use jraft_tests::programs::{cargo, free_addresses, program, run, target_dir};
 use jraft_tests::{env_setting, until_some};
@@ -137,7 +138,7 @@ fn restart_of_whole_group_keeps_value() {
     let addresses: [String; 3] = free_addresses();
     let peers = addresses.join(",");
     let start = || {
-        let server = |me: &String| start_server(&dir.path().join(me.replace(':', "_")), me, &peers);
+        let server = |me: &String| start_server(&member_dir(dir.path(), me), me, &peers);
         addresses.each_ref().map(server)
     };
     let servers = start();

@@ -11,6 +11,7 @@ use std::time::Duration;
 use jraft_core::memory::Network;
 use jraft_core::status::{MetricsLevel, StatusPort};
 use jraft_core::{App, RaftGroupService, Runtime, block_on};
+use jraft_test_support::files::member_dir;
 use jraft_test_support::process;
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::programs::free_addresses;
@@ -179,7 +180,7 @@ fn removed_members_do_not_affect_readiness_of_process() {
     let (world, dir) = (World::with_tcp(), tempfile::tempdir().unwrap());
     let ([me, other], options) = (world.addresses(), cluster::options(1000));
     let start = |runtime: &Runtime, group: &str, address: &str, peers: &str| {
-        let path = dir.path().join(address);
+        let path = member_dir(dir.path(), address);
         cluster::start_on(&world, runtime, group, (address, peers), &path, &options).unwrap().0
     };
     let [runtime, other_runtime] = [(); 2].map(|()| world.runtime().build().unwrap());

@@ -3,7 +3,7 @@
 //! Java class name identifies the message type.
 //!
 //! `jraft-rpc/tests/malformed_input.rs` tests the transport without a node, and also covers TCP.
-#![cfg(target_os = "linux")]
+#![cfg(target_os = "linux")] // The tests read their use of memory from `/proc`.
 
 use std::fs;
 use std::time::Duration;

@@ -4,6 +4,7 @@
 
 mod book;
 mod documents;
+mod generated;
 mod languages;
 mod layering;
 mod manifests;

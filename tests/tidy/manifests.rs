@@ -158,9 +158,25 @@ fn demo_is_built_without_tls_databases_or_simulator_hooks() {
         line.split(['[', ']']).nth(1).unwrap()
     };
     assert_eq!(features_of("jraft-example"), "");
-    assert_eq!(features_of("jraft-core"), "bolt,default,html,http,wal");
+    assert_eq!(features_of("jraft-core"), "bolt,default,html,http,signal,wal");
     for package in ["jraft-consensus", "jraft-rpc", "jraft-spi", "jraft-storage"] {
         assert_eq!(features_of(package), "", "{package}");
+    }
+}
+
+#[test]
+fn tests_reuse_third_party_crates_of_demo_and_need_no_benchmark_or_generator() {
+    let third_party_crates = |edges| -> BTreeSet<String> {
+        let tree = tree_of_default_members(&["-e", edges, "--prefix", "none", "-f", "{p} [{f}]"]);
+        let lines = tree.lines().filter(|line| !line.starts_with("jraft-"));
+        lines.map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+    };
+    let for_demo = third_party_crates("normal,build");
+    let for_tests = third_party_crates("normal,build,dev");
+    let compiled_twice: Vec<&String> = for_demo.difference(&for_tests).collect();
+    assert!(compiled_twice.is_empty(), "see tests/scripts/Cargo.toml: {compiled_twice:#?}");
+    for name in ["criterion ", "prost-build ", "protox "] {
+        assert!(!for_tests.iter().any(|line| line.starts_with(name)), "{name}");
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use jraft_core::{App, AppHandle, ApplyContext, ApplyError, RaftGroupService, StoredApp, block_on};
 use jraft_db::rows::{Rows, Transaction};
+use jraft_test_support::files::member_dir;
 use jraft_test_support::process;
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::programs::free_addresses;
@@ -216,7 +217,7 @@ fn init_creates_group_once_and_status_names_lost_voter() {
     let addresses: [String; 3] = world.addresses();
     let start = |me: &String| {
         let builder = RaftGroupService::builder("unit", &**me).seeds(addresses[..2].join(","));
-        let builder = builder.data_dir(dir.path().join(me.replace(':', "-")));
+        let builder = builder.data_dir(member_dir(dir.path(), me));
         let builder = builder.listen(me.replace("localhost", "127.0.0.1"));
         block_on(builder.runtime(&world.runtime().build().unwrap()).start_app(Number::<1>(0)))
     };
@@ -264,8 +265,9 @@ fn snapshot_fails_if_it_may_lack_acknowledged_writes() {
     let (world, dir) = (World::with_tcp(), tempfile::tempdir().unwrap());
     let [voter, learner] = world.addresses();
     let admin = Admin { peers: format!("{voter},{learner}/learner") };
-    let start =
-        |me: &str| start_number_member(&world, (me, &admin.peers), &dir.path().join(me), None);
+    let start = |me: &str| {
+        start_number_member(&world, (me, &admin.peers), &member_dir(dir.path(), me), None)
+    };
     let (leader, member) = (start(&voter), start(&learner));
     block_on(member.handle().propose(1)).unwrap();
     admin.run_ok(&["snapshot", &learner]);

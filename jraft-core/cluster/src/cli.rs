@@ -1,6 +1,5 @@
 //! Command-line arguments for a program that runs a machine. The Helm chart passes these.
 
-use std::io::IsTerminal;
 use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 use std::sync::Weak;
@@ -13,7 +12,6 @@ use jraft_core::option::PlaintextPolicy;
 use jraft_core::status::{MetricsLevel, StatusPort};
 use jraft_core::{NodeOptions, Runtime, RuntimeBuilder, TlsFiles};
 use slog::Level;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::admin::status::Monitor;
 use crate::app::Sharded;
@@ -85,7 +83,7 @@ impl MachineArgs {
     /// # Errors
     /// Fails if the machine cannot start, or stops for another reason.
     pub async fn run<S: Sharded>(&self, name: &str) -> Result<()> {
-        let mut signal = std::pin::pin!(shutdown_signal()?);
+        let mut signal = std::pin::pin!(jraft_core::shutdown_signal().map_err(Error::failed)?);
         let (builder, _status) =
             self.builder(name, Runtime::builder(), NodeOptions::default()).await?;
         let Some(cluster) = until(&mut signal, builder.start::<S>()).await.transpose()? else {
@@ -235,26 +233,4 @@ pub fn is_loopback(address: &Endpoint) -> Result<bool> {
         Error::InvalidInput(ErrorDetails::new(format!("cannot resolve {address}: {error}"), error))
     })?;
     Ok(resolved.all(|socket| socket.ip().is_loopback()))
-}
-
-/// Returns a future that resolves on Ctrl-C or SIGTERM, or when the terminal closes. Needs Tokio.
-///
-/// # Errors
-/// Fails if the signal handlers cannot be installed.
-pub fn shutdown_signal() -> Result<impl Future<Output = ()>> {
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(Error::failed)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(Error::failed)?;
-    // `nohup` redirects the output, and a handler would undo its effect.
-    let has_terminal = std::io::stdout().is_terminal();
-    let mut hang_up =
-        signal(if has_terminal { SignalKind::hangup() } else { SignalKind::terminate() })
-            .map_err(Error::failed)?;
-    Ok(async move {
-        tokio::select! {
-            biased;
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-            _ = hang_up.recv() => {}
-        }
-    })
 }

@@ -9,6 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::{fs, io, thread};
 
+use jraft_core::internal::platform;
 use jraft_core::store::{Call, CallKind, Location, Recording, Store};
 use jraft_core::{ApplyError, GroupId};
 
@@ -325,7 +326,10 @@ fn views<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
     let view = subject.store.view()?;
     subject.write(0..2000, "b")?;
     subject.store.sync()?;
-    subject.store.clear()?;
+    match subject.store.clear() {
+        Err(error) if cfg!(windows) && error.kind() == io::ErrorKind::ResourceBusy => {}
+        result => result?,
+    }
     subject.write(0..10, "c")?;
     subject.store.maintain()?;
     subject.store.sync()?;
@@ -399,6 +403,7 @@ fn streams<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
     let view = subject.store.view()?;
     let is_equal = [0, 1].map(|key| F::get(&view, key)) == [String::new(), large].map(Some);
     assert!(is_equal, "an import must restore empty and large values, also from short reads");
+    drop(view);
 
     subject.store.clear()?;
     exported[0] ^= 1;
@@ -457,8 +462,11 @@ fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
         let target = to.join(name);
         if source.is_dir() {
             copy_dir(&source, &target)?;
-        } else {
-            fs::copy(source, target)?;
+        } else if let Err(error) = fs::copy(source, target)
+            // Windows does not copy a locked file. A store does not lock those that have its data.
+            && !platform::is_in_use(&error)
+        {
+            return Err(error);
         }
     }
     Ok(())

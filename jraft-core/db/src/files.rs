@@ -5,23 +5,31 @@ use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use jraft_core::internal::platform::{open_dir, private_file};
+
 /// An import commits after this many bytes, because a transaction is held in memory.
 #[cfg(feature = "rows")]
 pub(crate) const IMPORT_BATCH_BYTES: usize = 1 << 20;
+/// The file that is locked in place of its directory, which Windows cannot lock.
+const LOCK_FILE: &str = "LOCK";
 /// How long to wait for a database that is being closed.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An exclusive lock on the directory of a database.
 #[derive(Debug)]
-pub(crate) struct DirLock(File);
+pub(crate) struct DirLock {
+    dir: File,
+    _locked_file: File,
+}
 
 impl DirLock {
     pub(crate) fn acquire(path: &Path) -> io::Result<Self> {
-        let dir = File::open(path)?;
+        let dir = open_dir(path)?;
+        let file = private_file().create(true).truncate(false).open(path.join(LOCK_FILE))?;
         let deadline = Instant::now() + LOCK_TIMEOUT;
         loop {
-            match dir.try_lock() {
-                Ok(()) => return Ok(Self(dir)),
+            match file.try_lock() {
+                Ok(()) => return Ok(Self { dir, _locked_file: file }),
                 Err(TryLockError::Error(error)) => return Err(error),
                 Err(_) if Instant::now() < deadline => std::thread::sleep(LOCK_TIMEOUT / 1000),
                 Err(_) => return Err(io::Error::other("another member is using it")),
@@ -31,7 +39,7 @@ impl DirLock {
 
     /// Persists the names of the directory's files.
     pub(crate) fn sync(&self) -> io::Result<()> {
-        self.0.sync_all()
+        self.dir.sync_all()
     }
 }
 

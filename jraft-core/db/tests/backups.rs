@@ -1,7 +1,6 @@
 //! Streams to peers and backups, and backups of stopped members.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -9,6 +8,7 @@ use jraft_core::backup::{self, BackupError, BackupKind, Target};
 use jraft_core::internal::{Part, RaftGroupBuilderExt, StoppedDirectory, TargetExt};
 use jraft_core::memory::Network;
 use jraft_core::{Runtime, block_on};
+use jraft_test_support::files::copy_dir;
 
 use crate::groups::{runtime, single};
 use crate::notes::{
@@ -20,7 +20,6 @@ on_each_table!(
     repair_needs_no_copy_on_either_side_and_repeats_failed_import,
     backup_needs_no_copy_and_keeps_request_ids,
     backup_without_quorum_takes_newest_running_copy,
-    only_the_owner_can_access_data_and_backups,
     restore_is_repeated_after_damaged_backup_or_failed_import,
     backup_of_stopped_member_has_writes_that_only_its_log_has,
     backup_of_stopped_member_has_writes_that_only_its_database_has,
@@ -68,13 +67,6 @@ pub(crate) fn restore<S: Table, const VERSION: u32>(backup: &Path) -> Cluster {
 pub(crate) fn assert_has_no_copy(cluster: &Cluster, i: usize) {
     assert!(used_bytes(&cluster.data_dir(i).join("snapshot")) < MIB);
     wait_until(|| cluster.member(i).node().report().transfers.is_empty());
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    drop(fs::remove_dir_all(to));
-    assert!(
-        std::process::Command::new("cp").arg("-R").args([from, to]).status().unwrap().success()
-    );
 }
 
 fn repair_needs_no_copy_on_either_side_and_repeats_failed_import<S: Table>() {
@@ -136,7 +128,13 @@ fn backup_without_quorum_takes_newest_running_copy<S: Table>() {
     assert_eq!(restore::<S, 1>(&dir).contents(), contents);
 }
 
+#[cfg(unix)] // Windows has no file modes.
+on_each_table!(only_the_owner_can_access_data_and_backups);
+
+#[cfg(unix)]
 fn only_the_owner_can_access_data_and_backups<S: Table>() {
+    use std::os::unix::fs::PermissionsExt;
+
     let cluster = Cluster::of_one::<S>();
     cluster.member(0).propose(add("secret")).unwrap();
     block_on(cluster.member(0).node().snapshot()).unwrap();

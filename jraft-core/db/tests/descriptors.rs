@@ -1,4 +1,5 @@
 //! A process that has no file descriptors left. Each test runs in a process of its own.
+#![cfg(unix)] // Windows has no limit on open files.
 
 use std::fs::File;
 use std::process::Command;

@@ -2,7 +2,6 @@
 
 use std::marker::PhantomData;
 use std::ops::Deref;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::mpsc;
 use std::time::Duration;
@@ -12,10 +11,12 @@ use jraft_core::backup::{BackupError, Target};
 use jraft_core::client::Client;
 use jraft_core::memory::Network;
 use jraft_core::option::RuntimeOptions;
+use jraft_core::storage::DiskFile;
 use jraft_core::store::TransactionOf;
 use jraft_core::{ApplyContext, ApplyError, Error, RaftGroupBuilder, RaftGroupService, Rejection};
 use jraft_core::{Runtime, StoredApp, StoredHandle, block_on};
 use jraft_db::contract::Fixture;
+use jraft_test_support::files::member_dir;
 use tempfile::tempdir;
 
 use crate::bank::{Bank, Command, InMemory, OldBank, total};
@@ -254,7 +255,7 @@ fn commands_need_quorum_with_space_unless_they_free_space() {
         let builder = RaftGroupService::builder("g", me).initial_conf("a:1,b:1,c:1");
         let builder = builder.configure(|options| options.request_timeout_ms = 60_000);
         start::<Text<OnRows>>(
-            builder.runtime(&runtime(&network, is_low)).data_dir(dir.path().join(me)),
+            builder.runtime(&runtime(&network, is_low)).data_dir(member_dir(dir.path(), me)),
         )
     };
     let (a, b, c) = (member("a:1", true), member("b:1", true), member("c:1", false));
@@ -342,7 +343,7 @@ fn corruption_that_export_finds_stops_node() {
     set(&service, &"x".repeat(3 << 20)).and_then(|_| set(&service, &"y".repeat(3 << 20))).unwrap();
     let file =
         fs::File::options().write(true).open(dir.path().join("database/groups/g/state.sqlite"));
-    file.unwrap().write_all_at(&vec![0xff; 1 << 20], 1 << 20).unwrap();
+    file.unwrap().write_at(1 << 20, &vec![0xff; 1 << 20]).unwrap();
     assert_contains(back_up(&runtime, "a:1", tempdir().unwrap().path()).unwrap_err(), "malformed");
     wait_until(|| service.node().status().error.is_some());
 }

@@ -13,6 +13,7 @@ use jraft_core::{ApplyContext, ApplyError, Configuration, Error, GroupId, RaftEr
 use jraft_core::{RaftGroupBuilder, RaftGroupService, Rejection, StoredApp, block_on};
 use jraft_db::sqlite::rusqlite::functions::FunctionFlags;
 use jraft_db::sqlite::{Sqlite, Transaction, rusqlite};
+use jraft_test_support::files::member_dir;
 use tempfile::TempDir;
 
 use crate::groups::{Service, runtime};
@@ -83,7 +84,7 @@ impl Group<1> {
 impl<const V: u32> Group<V> {
     fn builder(&self, address: &str) -> RaftGroupBuilder {
         let builder = RaftGroupService::builder("g", address).initial_conf(conf());
-        let builder = builder.data_dir(self.dir.path().join(address));
+        let builder = builder.data_dir(member_dir(self.dir.path(), address));
         let builder = builder.configure(|options| options.request_timeout_ms = 60_000);
         builder.runtime(&runtime(&self.network, /* is_low_on_space */ false))
     }
@@ -257,7 +258,7 @@ fn status_names_leader_that_differs_and_its_followers_are_repaired() {
 
     for address in ["b:1", "c:1"] {
         group.members.remove(address);
-        std::fs::remove_dir_all(group.dir.path().join(address)).unwrap();
+        std::fs::remove_dir_all(member_dir(group.dir.path(), address)).unwrap();
         group.restart(address, /* divisor */ 100);
         let node = group.members[address].node();
         wait_until(|| node.report().failed_checks.is_empty());

@@ -262,6 +262,7 @@ fn deleted_rows_count_as_free_space() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "without sparse files, the file has spare space beside the view")]
 fn space_that_closed_view_has_held_counts_as_free() {
     let dir = tempfile::tempdir().unwrap();
     let location = location(&dir);

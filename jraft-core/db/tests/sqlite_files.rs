@@ -1,7 +1,6 @@
 //! Conversions between SQLite files and backups.
 
 use std::fs;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -9,6 +8,7 @@ use std::time::Duration;
 
 use jraft_core::memory::Network;
 use jraft_core::option::RuntimeOptions;
+use jraft_core::storage::DiskFile;
 use jraft_core::store::{Backup, Location};
 use jraft_core::{App, ApplyContext, ApplyError, RaftError, RaftGroupBuilder, RaftGroupService};
 use jraft_core::{Runtime, StoredApp, Term, block_on};
@@ -16,6 +16,7 @@ use jraft_db::sqlite::rusqlite::functions::FunctionFlags;
 use jraft_db::sqlite::rusqlite::types::Value;
 use jraft_db::sqlite::rusqlite::{self, Connection};
 use jraft_db::sqlite::{FileOptions, Sqlite, Transaction, backup_to_file, file_to_backup};
+use jraft_test_support::files::member_dir;
 use tempfile::{TempDir, tempdir, tempdir_in};
 
 use crate::groups::{Service, back_up, single, start};
@@ -327,7 +328,7 @@ fn rejects_file_with_corrupt_index_or_page() {
     for offset in [3 * 4096 - 1, 4096] {
         let paths = Paths::with_source(sql);
         let file = fs::File::options().write(true).open(&paths.source).unwrap();
-        file.write_all_at(b"x", offset).unwrap();
+        file.write_at(offset, b"x").unwrap();
         assert_contains(paths.backup_error(1), "it is corrupt");
     }
 }
@@ -372,7 +373,7 @@ fn rejects_backup_that_is_corrupt_or_needs_function() {
     assert_contains(paths.file_error(&paths.backup), "fold");
 
     let export = fs::File::options().write(true).open(paths.backup.join("database")).unwrap();
-    export.write_all_at(b"\xff", 30).unwrap();
+    export.write_at(30, b"\xff").unwrap();
     assert_contains(paths.file_error(&paths.backup), "checksum mismatch");
     // The backup of a cluster has this layout.
     assert_contains(paths.file_error(paths.dir.path()), "specify the one to use");
@@ -412,11 +413,11 @@ fn rejects_backup_of_rows_or_app() {
     let network = Network::new();
     let builder = |address: &str| {
         let builder = RaftGroupService::builder("g", address).initial_conf(address);
-        builder.runtime(&runtime(&network)).data_dir(paths.dir.path().join(address))
+        builder.runtime(&runtime(&network)).data_dir(member_dir(paths.dir.path(), address))
     };
     let backups = tempdir().unwrap();
     let error_with_backup_of = |address: &str| {
-        let backup = backups.path().join(address);
+        let backup = member_dir(backups.path(), address);
         back_up(&runtime(&network), address, &backup).unwrap();
         paths.file_error(&backup)
     };

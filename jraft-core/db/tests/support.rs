@@ -1,10 +1,10 @@
 //! Helpers for the tests of stores.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use jraft_core::internal::platform::allocated_bytes;
 use jraft_core::store::{Call, CallKind, Location, Recording, Store};
 use tempfile::TempDir;
 
@@ -61,6 +61,6 @@ pub(crate) fn assert_contains(text: impl ToString, part: &str) {
 pub(crate) fn used_bytes(path: &Path) -> u64 {
     match fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| used_bytes(&entry.path())).sum(),
-        Err(_) => path.metadata().map_or(0, |file| file.blocks() * 512),
+        Err(_) => path.metadata().map_or(0, |file| allocated_bytes(&file)),
     }
 }

@@ -2,7 +2,6 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod entries;
-mod generated;
 mod options;
 mod values;
 mod vectors;

@@ -24,7 +24,8 @@ pub struct Target {
     staging_dir: PathBuf,
     pub(super) on_bytes: OnBytes,
     pub(super) needs_quorum: bool,
-    _lock: Box<dyn DiskLock>,
+    /// `None` only in [`Self::complete`].
+    lock: Option<Box<dyn DiskLock>>,
 }
 
 /// One group of a backup.
@@ -64,7 +65,7 @@ impl Target {
             staging_dir,
             on_bytes: Arc::new(|_| {}),
             needs_quorum: true,
-            _lock: lock,
+            lock: Some(lock),
         };
         target.clear().await?;
         Ok(target)
@@ -94,7 +95,8 @@ impl Target {
     ///
     /// # Errors
     /// Fails on an I/O error, or if other files have appeared in the directory.
-    pub async fn complete(self) -> Result<(), BackupError> {
+    pub async fn complete(mut self) -> Result<(), BackupError> {
+        let lock = self.lock.take();
         self.run_step(|disk, staging_dir| {
             let dir = &staging_dir.with_file_name("");
             check_is_empty(disk, dir)?;
@@ -102,6 +104,8 @@ impl Target {
                 disk.rename(&staging_dir.join(name), &dir.join(name))?;
             }
             disk.sync_dir(dir)?;
+            // Not every file system removes a directory in which a file is open.
+            drop(lock);
             disk.remove_tree(staging_dir).map_err(io::Error::other)
         })
         .await

@@ -250,6 +250,6 @@ mod tests {
         std::fs::create_dir(&nested_snapshot).unwrap();
         std::fs::copy(copy.join(TABLE_NAME), nested_snapshot.join(TABLE_NAME)).unwrap();
         let error = engine.dir().recover(&"h".parse().unwrap(), &members, &copy, None).unwrap_err();
-        assert!(error.to_string().ends_with("snapshot_5/snapshot_9"), "{error}");
+        assert!(error.to_string().ends_with(nested_snapshot.to_str().unwrap()), "{error}");
     }
 }

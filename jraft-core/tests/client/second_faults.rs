@@ -9,6 +9,7 @@ use jraft_core::client::GroupClient;
 use jraft_core::env::{BoxFuture, Clock, MonoTime};
 use jraft_spi::rpc::{RaftClientService, UserMessage};
 use jraft_storage::sim_disk::SimDisk;
+use jraft_test_support::files::member_dir;
 use tokio::time::Instant;
 
 use super::fixture::{ClientTransport, Command, Counter, Fault, Group, add, is_probe, total};
@@ -274,7 +275,7 @@ fn removed_member_does_not_lead_client_to_other_history() {
         let others = Vec::from_iter(group.addresses().iter().filter(|it| **it != removed).cloned());
         for address in &others {
             group.stop(address).await;
-            std::fs::remove_dir_all(group.root().join(address)).unwrap();
+            std::fs::remove_dir_all(member_dir(group.root(), address)).unwrap();
         }
         group.start_with_conf(&leader, &leader).await;
         sleep_ms(5000).await;
@@ -352,7 +353,7 @@ fn client_does_not_move_to_other_group_of_same_name() {
         group.stop(&old).await;
         sleep_ms(3000).await;
         // The removed member is wiped, and bootstraps a group of its own.
-        std::fs::remove_dir_all(group.root().join(&old)).unwrap();
+        std::fs::remove_dir_all(member_dir(group.root(), &old)).unwrap();
         group.start_with_conf(&old, &old).await;
         sleep_ms(3000).await;
         assert_eq!(add(&client, 1).await.unwrap(), 101);

@@ -16,6 +16,7 @@ use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::{ApplyError, Entries, RaftGroupBuilder, RaftGroupService, Runtime, StateMachine};
 use jraft_rpc::internal::PipeNet;
 use jraft_storage::sim_disk::SimDisk;
+use jraft_test_support::files::with_slashes;
 
 use crate::support::{TEST_TIMEOUT, runtime, sleep_ms};
 
@@ -105,7 +106,7 @@ impl Host {
     /// Returns the files whose path contains `text`.
     fn files(&self, text: &str) -> Vec<PathBuf> {
         let paths = self.disk.files().into_iter().map(|(path, _)| path);
-        paths.filter(|path| path.to_string_lossy().contains(text)).collect()
+        paths.filter(|path| with_slashes(path.display()).contains(text)).collect()
     }
 }
 

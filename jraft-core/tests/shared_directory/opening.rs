@@ -38,11 +38,12 @@ fn groups_are_listed_and_restart_after_power_loss() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "Windows needs a privilege for symbolic links")]
 fn all_spellings_of_new_directory_share_its_log() {
     in_virtual_time(async {
         let root = tempfile::tempdir().unwrap();
         std::fs::create_dir(root.path().join("real")).unwrap();
-        std::os::unix::fs::symlink("real", root.path().join("link")).unwrap();
+        jraft_test_support::files::symlink("real", root.path().join("link"));
         let runtime = runtime_builder().transport(Arc::new(PipeNet::new()));
         let host = Host { runtime: runtime.build().unwrap(), ..Host::alone(SimDisk::new(1)) };
         let start = |(group, path)| {

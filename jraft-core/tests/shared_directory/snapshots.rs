@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use jraft_core::members::ConfigurationChange;
 use jraft_storage::sim_disk::{HookAction, HookPhase, Op};
+use jraft_test_support::files::with_slashes;
 
 use super::*;
 use crate::support::{in_virtual_time, wait_until};
@@ -15,7 +16,8 @@ fn fail_once(disk: &SimDisk, failing: usize) -> Arc<AtomicUsize> {
     let count = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&count);
     let fails = move |text: String| {
-        text.contains("/snapshot") && counter.fetch_add(1, Ordering::SeqCst) == failing
+        with_slashes(text).contains("/snapshot")
+            && counter.fetch_add(1, Ordering::SeqCst) == failing
     };
     let read_fails = fails.clone();
     disk.set_read_fault(Some(Arc::new(move |path: &Path, _, _| {

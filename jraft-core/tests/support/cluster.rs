@@ -14,6 +14,7 @@ use jraft_core::{
     StateMachine,
 };
 use jraft_spi::rpc::RaftRpcFactory;
+use jraft_test_support::files::member_dir;
 
 use super::disk::Disk;
 use super::transport::TestTransport;
@@ -189,7 +190,7 @@ impl<M: Machine> Cluster<M> {
     }
 
     pub(crate) fn dir(&self, member: impl Members) -> PathBuf {
-        self.root().join(address(member))
+        member_dir(self.root(), &address(member))
     }
 
     pub(crate) fn runtime_of(&self, member: impl Members) -> Runtime {

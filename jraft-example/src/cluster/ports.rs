@@ -4,7 +4,7 @@
 //! the port of a stopped node must stay free until it restarts.
 //!
 //! - The ports lie below the default range of ephemeral ports (from 32768 on Linux, from 49152 on
-//!   macOS), so no outgoing connection takes one.
+//!   macOS and Windows), so no outgoing connection takes one.
 //! - The ports are divided into blocks. A process locks a block by binding a UDP socket to the
 //!   block's first port number. Only one process can do so, and it keeps the socket until it exits.
 //! - A process never returns the same port twice.
@@ -18,7 +18,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::net::TcpSocket;
 
-use crate::real_time;
+use crate::{platform, real_time};
 
 const FIRST_PORT: u16 = 20_000;
 const BLOCKS: u16 = 600;
@@ -102,7 +102,7 @@ impl Reservations {
 /// listening, no other socket could bind the port during that time.
 fn check_unused(address: SocketAddr) -> io::Result<()> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    socket.set_reuseaddr(true)?;
+    platform::allow_rebinding(&socket)?;
     socket.bind(address)
 }
 

@@ -81,7 +81,10 @@ impl Server {
         assert!(self.process.is_none(), "the server is already running");
         fs::create_dir_all(&self.dir)?;
         let log = OpenOptions::new().create(true).append(true).open(self.log_file())?;
-        let mut child = Command::new(&self.executable)
+        let mut command = Command::new(&self.executable);
+        // Only the parent receives Ctrl-C, and it then stops the servers.
+        crate::platform::use_own_process_group(&mut command);
+        let mut child = command
             .arg(SERVER_SUBCOMMAND)
             .arg(&self.dir)
             .args(&self.arguments)
@@ -89,9 +92,6 @@ impl Server {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(log.try_clone()?.into_file())
-            // A separate process group keeps Ctrl-C from reaching the server. Only the parent
-            // receives the signal, and it then stops the servers.
-            .process_group(0)
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| spawn_error(&self.executable, error))?;

@@ -1,7 +1,5 @@
-//! Helpers to run and count this crate's processes.
+//! Helpers to run this crate's processes.
 
-use std::fs;
-use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
@@ -20,16 +18,6 @@ pub(crate) fn run(program: &str, arguments: &[&str]) -> Output {
 
 pub(crate) fn start(program: &str, arguments: &[&str]) -> Process {
     Process::start(Command::new(program).args(arguments))
-}
-
-/// Returns the number of processes with `path` in their command line.
-pub(crate) fn count_processes(path: &Path) -> usize {
-    let path = path.to_str().unwrap();
-    let processes = fs::read_dir("/proc").unwrap().filter_map(Result::ok);
-    processes
-        .filter_map(|process| fs::read(process.path().join("cmdline")).ok())
-        .filter(|line| String::from_utf8_lossy(line).contains(path))
-        .count()
 }
 
 #[expect(clippy::disallowed_methods, reason = "child processes run in real time")]

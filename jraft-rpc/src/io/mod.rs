@@ -6,6 +6,7 @@
 
 mod pending;
 mod pipe;
+mod platform;
 mod tcp;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;

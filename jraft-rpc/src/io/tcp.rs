@@ -11,7 +11,7 @@ use jraft_spi::Endpoint;
 use jraft_spi::env::BoxFuture;
 use tokio::net::{TcpListener, TcpSocket, lookup_host};
 
-use super::{Accept, Accepted, Net, Stream, port_number};
+use super::{Accept, Accepted, Net, Stream, platform, port_number};
 
 /// A [`Net`] over TCP, with `TCP_NODELAY` and keepalive. Requires a tokio runtime with I/O enabled.
 ///
@@ -160,8 +160,10 @@ fn listen_hint_error(problem: &str) -> io::Error {
 
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = socket_for(&address)?;
-    // Lets a restarted node bind its port while old connections are in TIME_WAIT.
-    socket.set_reuseaddr(true)?;
+    platform::allow_rebinding(&socket)?;
+    if address.is_ipv6() {
+        platform::accept_ipv4(&socket)?;
+    }
     // Accepted connections inherit this option.
     socket.set_keepalive(true)?;
     socket.bind(address)?;
@@ -190,10 +192,7 @@ impl Accept for TcpAccept {
     /// Returns half of the file descriptor limit. The other half is reserved for files, without
     /// which a node cannot accept writes.
     fn connection_limit(&self) -> usize {
-        std::fs::read_to_string("/proc/self/limits")
-            .ok()
-            .and_then(|limits| open_file_limit(&limits))
-            .map_or(usize::MAX, |files| files / 2)
+        platform::open_file_limit().map_or(usize::MAX, |files| files / 2)
     }
 
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
@@ -210,12 +209,6 @@ impl Accept for TcpAccept {
     }
 }
 
-/// Parses the soft limit on open files from `/proc/self/limits`.
-fn open_file_limit(limits: &str) -> Option<usize> {
-    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
-    line.split_whitespace().next()?.parse().ok()
-}
-
 /// Maximum number of addresses to try per host name.
 const MAX_ADDRESSES: usize = 8;
 /// The `listen` backlog.
@@ -225,7 +218,7 @@ const BACKLOG: u32 = 4096;
 mod tests {
     use super::*;
 
-    #[cfg(target_os = "linux")]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs the behaviour of a full backlog on Linux")]
     #[test]
     fn unresponsive_address_does_not_delay_others() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -249,12 +242,12 @@ mod tests {
         });
     }
 
+    #[cfg(unix)] // Windows has no limit on open files.
     #[test]
-    fn parses_soft_open_file_limit() {
-        let limits = "Limit                     Soft Limit           Hard Limit           Units     \n\
-                      Max processes             7823                 7823                 processes \n\
-                      Max open files            1024                 524288               files     \n";
-        assert_eq!(open_file_limit(limits), Some(1024));
-        assert_eq!(open_file_limit("Max open files            unlimited"), None);
+    fn connections_may_use_half_of_the_soft_open_file_limit() {
+        let shell = std::process::Command::new("sh").args(["-c", "ulimit -Sn"]).output().unwrap();
+        let files: Option<usize> = str::from_utf8(&shell.stdout).unwrap().trim().parse().ok();
+        let accept = TcpAccept { listeners: Vec::new(), addresses: Vec::new() };
+        assert_eq!(accept.connection_limit(), files.map_or(usize::MAX, |files| files / 2));
     }
 }

@@ -39,7 +39,8 @@ impl TlsFixture {
 
     /// Creates a subdirectory for certificate files, and returns its path.
     fn create_dir(&self, name: &str) -> PathBuf {
-        let path = self.dir.path().join(name);
+        // Windows allows neither character in a file name.
+        let path = self.dir.path().join(name.replace(['*', ':'], "_"));
         std::fs::create_dir_all(&path).unwrap();
         path
     }

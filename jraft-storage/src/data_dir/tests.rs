@@ -4,6 +4,7 @@ use std::process::Command;
 
 use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::storage::DATA_LOSS_REMEDY;
+use jraft_test_support::files::with_slashes;
 use jraft_test_support::process::Process;
 
 use super::*;
@@ -125,13 +126,13 @@ fn rejects_directory_without_log_on_every_start() {
     disk.remove_file(Path::new("/data/log/00000000000000000001.wal"));
     for _ in 0..3 {
         let error = open(&disk).err().expect("open must fail").to_string();
-        assert!(error.contains("no usable log found in /data/log"), "{error}");
+        assert!(with_slashes(&error).contains("no usable log found in /data/log"), "{error}");
         assert!(error.contains("not mounted") && error.contains(DATA_LOSS_REMEDY), "{error}");
         disk.create_dir_all(Path::new("/data/log/lost+found")).unwrap();
     }
     disk.remove_file(Path::new("/data/GROUPS"));
     let error = open(&disk).err().expect("open must fail").to_string();
-    assert!(error.contains("no usable log found in /data/log"), "{error}");
+    assert!(with_slashes(&error).contains("no usable log found in /data/log"), "{error}");
 }
 
 #[test]
@@ -229,6 +230,7 @@ fn rejects_invalid_format_file_without_changing_anything() {
 
 /// A temporary-file cleaner may remove the entire directory or only its older files.
 #[test]
+#[cfg_attr(windows, ignore = "Windows may keep a directory while its files are open")]
 fn detects_files_removed_while_in_use() {
     for name in ["", "LOCK", "FORMAT", "log"] {
         let dir = tempfile::tempdir().unwrap();
@@ -244,6 +246,7 @@ fn detects_files_removed_while_in_use() {
 
 /// The same happens if a volume is mounted over the directory. Both directories have all files.
 #[test]
+#[cfg_attr(windows, ignore = "Windows may keep a directory while its files are open")]
 fn detects_directory_replaced_by_another_one() {
     let dir = tempfile::tempdir().unwrap();
     let [path, volume, hidden] = ["data", "volume", "hidden"].map(|name| dir.path().join(name));
@@ -256,6 +259,7 @@ fn detects_directory_replaced_by_another_one() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "Windows may keep a directory while its files are open")]
 fn detects_directory_recreated_at_same_path() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data");

@@ -1,5 +1,5 @@
 //! Runs the benchmark binaries briefly and checks their output.
-#![cfg(target_os = "linux")]
+#![cfg(target_os = "linux")] // The benchmarks read their use of resources from `/proc`.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod app;

@@ -41,6 +41,7 @@ mod request {
     }
 }
 
+#[cfg(unix)] // The sample uses Unix sockets.
 mod transport {
     use super::{Counter, TestResult};
 

@@ -3,7 +3,6 @@
 use axum::{Router, extract::State, http::StatusCode, routing::get};
 use jraft_core::{App, AppHandle, Error, RaftGroupService};
 use serde::{Deserialize, Serialize};
-use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Counter(i64);
@@ -55,12 +54,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let service = builder.start_app(Counter::default()).await?;
     let routes =
         Router::new().route("/", get(total).post(add)).with_state(service.handle().clone());
-    let mut terminate = signal(SignalKind::terminate())?; // from systemd, Docker, Kubernetes
     tokio::select! {
         result = async { axum::serve(listener, routes).await } => result?,
         error = service.stopped() => return Err(error.into()),
-        _ = tokio::signal::ctrl_c() => {}
-        _ = terminate.recv() => {}
+        _ = jraft_core::shutdown_signal()? => {} // Ctrl-C or SIGTERM
     }
     service.shutdown().await?;
     Ok(())

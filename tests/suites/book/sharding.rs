@@ -58,7 +58,7 @@ async fn run() -> Result<(), BoxError> {
     let cluster = builder.start::<Votes>().await?; // waits for `cluster init`
     tokio::select! {
         () = serve_clients(cluster.client()) => {}
-        () = jraft_cluster::cli::shutdown_signal()? => {}
+        _ = jraft_core::shutdown_signal()? => {}
         _ = cluster.stopped() => {}
     }
     cluster.shutdown().await?; // fails if the machine has failed or was declared lost

@@ -130,7 +130,7 @@ fn record_data<S: Sharded<Api = Sum>>(dir: &Path) {
 }
 
 fn record_client(dir: &Path, copy: &Path) {
-    run(Command::new("cp").arg("-R").args([dir, copy]));
+    jraft_test_support::files::copy_dir(dir, copy);
     let world = World::with_virtual_time();
     let _cluster = restart(&world, copy, BEHIND_FIRST);
     let recording = Recording::start(&world, FIRST, BEHIND_FIRST);

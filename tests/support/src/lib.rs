@@ -5,9 +5,10 @@
 
 #[cfg(feature = "certificates")]
 pub mod certificates;
+pub mod files;
+pub mod http2;
 // The source belongs to `jraft-sim`, which is published and therefore cannot depend on this crate.
 // `jraft-sim` also runs its tests.
-pub mod http2;
 #[cfg(all(feature = "linearizability", not(test)))]
 #[path = "../../../jraft-core/sim/src/checks/linear/mod.rs"]
 pub mod linearizability;

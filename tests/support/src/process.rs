@@ -4,13 +4,13 @@
 //! itself, such as a command-line tool or a build.
 
 use std::fs::File;
-use std::io::Write;
-use std::os::fd::OwnedFd;
-use std::os::unix::fs::FileExt;
+use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Runs a program without input, and returns its output once it has exited.
 ///
@@ -62,8 +62,12 @@ impl Process {
     }
 
     /// Starts a process that writes both of its streams to `socket`. Nothing is captured.
+    #[cfg(unix)]
     #[track_caller]
-    pub fn start_with_socket(command: &mut Command, socket: impl Into<OwnedFd>) -> Self {
+    pub fn start_with_socket(
+        command: &mut Command,
+        socket: impl Into<std::os::fd::OwnedFd>,
+    ) -> Self {
         let socket = socket.into();
         command.stdout(socket.try_clone().unwrap()).stderr(socket);
         Self::spawn(command, Capture::temporary(), Capture::temporary())
@@ -139,6 +143,8 @@ impl Process {
     }
 
     /// Sends a signal, unless the process has exited. Does not wait for its effect.
+    ///
+    /// Windows has only [`Signal::Kill`], so a test that sends another must be ignored there.
     pub fn signal(&mut self, signal: Signal) {
         if self.exit_status().is_some() {
             return;
@@ -151,8 +157,7 @@ impl Process {
             Signal::Stop => "STOP",
             Signal::Continue => "CONT",
         };
-        // `libc::kill` needs unsafe code. The feature `process` of rustix would make `cargo test`
-        // compile that crate and its dependents again after `cargo run`.
+        // `libc::kill` needs unsafe code.
         let script = format!("kill -s {name} {}", self.id());
         let output = run(Command::new("sh").args(["-c", &script]));
         assert!(output.status.success(), "{script}: {output:?}");
@@ -229,33 +234,37 @@ pub enum Signal {
 /// A file that receives the output of a process.
 #[derive(Debug)]
 struct Capture {
-    file: File,
+    writer: File,
+    /// The same file, opened separately, so that a read does not move the cursor of the process.
+    reader: Mutex<File>,
     /// The length of the file when the process started.
     start: u64,
 }
 
 impl Capture {
     fn temporary() -> Self {
-        Self { file: tempfile::tempfile().unwrap(), start: 0 }
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let reader = Mutex::new(file.reopen().unwrap());
+        Self { writer: file.into_file(), reader, start: 0 }
     }
 
     fn appending_to(path: &Path) -> Self {
-        let file = File::options().create(true).read(true).append(true).open(path).unwrap();
-        let start = file.metadata().unwrap().len();
-        Self { file, start }
+        let writer = File::options().create(true).append(true).open(path).unwrap();
+        let reader = File::open(path).unwrap();
+        let start = reader.metadata().unwrap().len();
+        Self { writer, reader: Mutex::new(reader), start }
     }
 
     fn writer(&self) -> File {
-        self.file.try_clone().unwrap()
+        self.writer.try_clone().unwrap()
     }
 
     /// Returns the output after its first `offset` bytes.
     fn read_from(&self, offset: u64) -> Vec<u8> {
-        let position = self.start + offset;
-        let end = self.file.metadata().unwrap().len();
-        let mut bytes = vec![0; (end - position) as usize];
-        // The process shares the file's cursor, which a positioned read does not move.
-        self.file.read_exact_at(&mut bytes, position).unwrap();
+        let mut reader = self.reader.lock();
+        reader.seek(SeekFrom::Start(self.start + offset)).unwrap();
+        let mut bytes = Vec::new();
+        reader.read_to_end(&mut bytes).unwrap();
         bytes
     }
 
@@ -287,6 +296,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(windows, ignore = "needs a Unix shell")]
     fn returns_only_complete_lines_and_keeps_streams_apart() {
         let mut process = Process::start(&mut shell("echo error >&2; printf 'one\\ntw'; cat"));
         assert_eq!(process.next_line(), "one");
@@ -300,6 +310,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "ended without the expected line")]
+    #[cfg_attr(windows, ignore = "needs a Unix shell")]
     fn line_of_earlier_run_does_not_count() {
         let log = tempfile::NamedTempFile::new().unwrap();
         Process::start_with_log(&mut shell("echo ready"), log.path()).wait();
@@ -307,6 +318,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(windows, ignore = "needs a Unix shell")]
     fn delivers_signal() {
         let script = "trap 'exit 7' TERM; echo ready; while sleep 0.01; do :; done";
         let mut process = Process::start(&mut shell(script));
@@ -316,6 +328,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(windows, ignore = "needs a Unix shell")]
     fn drop_kills_process() {
         let process = Process::start(Command::new("sleep").arg("600"));
         let mut probe = shell(&format!("kill -0 {}", process.id()));

@@ -10,12 +10,12 @@
 
 use std::fs::File;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use std::{io, iter, thread};
 
+use jraft_core::storage::DiskFile;
 use jraft_core::store::is_transient_error;
 use parking_lot::{Mutex, RwLock};
 use redb::BackendError;
@@ -66,7 +66,7 @@ impl Backend {
             return Ok(header);
         }
         let mut header = vec![0; HEADER_BYTES + CHECKSUM_BYTES];
-        self.access.unless_closed(|| self.file.read_exact_at(&mut header, page_position(0)))?;
+        self.access.unless_closed(|| self.file.read_exact_at(page_position(0), &mut header))?;
         let stored = header.split_off(HEADER_BYTES);
         verify(0, &header, &stored)?;
         Ok(header)
@@ -76,8 +76,8 @@ impl Backend {
     fn read_pages(&self, offset: u64, pages: &mut [u8]) -> io::Result<()> {
         let mut stored = vec![0; pages.len() / PAGE_BYTES * CHECKSUM_BYTES];
         self.access.unless_closed(|| {
-            self.file.read_exact_at(pages, page_position(offset))?;
-            self.file.read_exact_at(&mut stored, checksum_position(offset))
+            self.file.read_exact_at(page_position(offset), pages)?;
+            self.file.read_exact_at(checksum_position(offset), &mut stored)
         })?;
         verify(offset, pages, &stored)
     }
@@ -86,8 +86,8 @@ impl Backend {
     fn write_pages(&self, offset: u64, pages: &[u8]) -> io::Result<()> {
         let checksums = checksums(offset, pages);
         self.access.write(|| {
-            self.file.write_all_at(pages, page_position(offset))?;
-            self.file.write_all_at(&checksums, checksum_position(offset))
+            self.file.write_at(page_position(offset), pages)?;
+            self.file.write_at(checksum_position(offset), &checksums)
         })?;
         self.has_unsynced_pages.store(true, Ordering::Relaxed);
         self.access.written_bytes.fetch_add(pages.len() as u64, Ordering::Relaxed);
@@ -133,7 +133,7 @@ impl redb::StorageBackend for Backend {
             }
             let checksum = checksums(0, &sector);
             sector.extend(checksum);
-            self.access.write(|| self.file.write_all_at(&sector, page_position(0)))?;
+            self.access.write(|| self.file.write_at(page_position(0), &sector))?;
         }
         Ok(self.fsync.sync()?)
     }
@@ -289,7 +289,7 @@ mod tests {
         backend.sync_data().unwrap();
         assert!(open(&file).read_header().unwrap().starts_with(b"new"));
 
-        file.write_all_at(b"N", page_position(0)).unwrap();
+        file.write_at(page_position(0), b"N").unwrap();
         assert_eq!(backend.read_header().unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 

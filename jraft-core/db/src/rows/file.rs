@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use jraft_core::internal::private_file;
+use jraft_core::internal::platform::private_file;
 use redb::{CompactionMode, ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::DATA;

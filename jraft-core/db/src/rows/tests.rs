@@ -2,11 +2,11 @@
 
 use std::fs::{self, File};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
+use jraft_core::storage::DiskFile;
 use jraft_core::store::CallKind;
 
 use super::*;
@@ -42,8 +42,8 @@ fn write(store: &Rows, rows: impl IntoIterator<Item = (Bytes, Bytes)>) {
 fn flip_bit(dir: &Path, position: usize, bit: u8) {
     let file = File::options().read(true).write(true).open(file_path(dir)).unwrap();
     let mut byte = [0];
-    file.read_exact_at(&mut byte, position as u64).unwrap();
-    file.write_all_at(&[byte[0] ^ (1 << bit)], position as u64).unwrap();
+    file.read_exact_at(position as u64, &mut byte).unwrap();
+    file.write_at(position as u64, &[byte[0] ^ (1 << bit)]).unwrap();
 }
 
 #[track_caller]

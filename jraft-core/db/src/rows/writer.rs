@@ -1,6 +1,5 @@
 //! The thread that writes the buffer to the file, and returns unused space to the file system.
 
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -9,6 +8,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io, mem};
 
 use bytes::Bytes;
+use jraft_core::internal::platform;
 use jraft_core::store::{DiskSpace, Location};
 
 use super::buffer::Buffer;
@@ -197,7 +197,7 @@ impl Writer {
 
     fn file_bytes(&self) -> io::Result<u64> {
         let path = self.dir.join(FILE);
-        Ok(self.database.access.retry(|| path.metadata())?.blocks() * 512)
+        Ok(platform::allocated_bytes(&self.database.access.retry(|| path.metadata())?))
     }
 
     /// Shows the current contents of the file to new views.
@@ -263,9 +263,10 @@ impl Writer {
         // A compaction in place blocks the reads, and on a full disk it would wait for space.
         let is_worth_blocking = (is_oversized || unused_bytes >= space.free_bytes)
             && space.free_bytes >= MIN_COMPACTION_SPACE_BYTES;
-        if space.free_bytes > space.min_free_bytes + 2 * live_bytes {
+        let has_room_for_copy = space.free_bytes > space.min_free_bytes + 2 * live_bytes;
+        if has_room_for_copy && platform::CAN_REPLACE_OPEN_FILE {
             self.replace_with_copy(file_bytes)?;
-        } else if space.is_low && is_worth_blocking && !self.is_closing() {
+        } else if (has_room_for_copy || space.is_low && is_worth_blocking) && !self.is_closing() {
             self.compact_in_place()?;
         }
         self.no_shrink_before = Instant::now() + 4 * started_at.elapsed();

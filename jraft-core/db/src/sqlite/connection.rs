@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::GroupId;
-use jraft_core::internal::private_file;
+use jraft_core::internal::platform::private_file;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, Result};
 

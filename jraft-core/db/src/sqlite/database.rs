@@ -1,6 +1,5 @@
 //! The open files of one database, and the maintenance that keeps them small.
 
-use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,6 +16,7 @@ use super::integrity;
 use super::recording::Divergence;
 use super::transaction::Transaction;
 use super::view::Readers;
+use super::wal_file::WalFile;
 use super::writer::{self, Writer};
 
 pub(crate) const DATABASE_FILE: &str = "state.sqlite";
@@ -53,7 +53,7 @@ pub(super) struct Database {
     idle_writer: Arc<Mutex<Option<Writer>>>,
     /// An fsync of this file persists all commits, without blocking the next one. SQLite fsyncs the
     /// database before it overwrites a part of the log.
-    wal: File,
+    pub(super) wal: WalFile,
     /// The size of the log when commands last waited for reads in vain.
     waited_at_bytes: AtomicU64,
     /// Whether a read that was interrupted still keeps the log large.
@@ -85,7 +85,7 @@ impl Database {
             connector: connector.clone(),
             readers: Readers::new(connector.clone()),
             idle_writer: Arc::new(Mutex::new(Some(writer))),
-            wal: File::options().write(true).open(connector.path().with_file_name(WAL_FILE))?,
+            wal: WalFile::open(&connector.path().with_file_name(WAL_FILE))?,
             waited_at_bytes: AtomicU64::new(0),
             has_stuck_read: AtomicBool::new(false),
             had_room_at: Mutex::new(Instant::now()),
@@ -135,7 +135,7 @@ impl Database {
 
     fn has_room_for(&self, transaction: &Transaction, location: &Location) -> io::Result<bool> {
         // `min_free_disk_bytes` leaves room for a small transaction.
-        if self.wal.metadata()?.len() <= MAX_WAL_BYTES {
+        if self.wal.len()? <= MAX_WAL_BYTES {
             return Ok(true);
         }
 
@@ -211,7 +211,7 @@ impl Database {
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.wal.sync_data().map_err(io::Error::other)
+        self.wal.sync().map_err(io::Error::other)
     }
 
     pub(super) fn close_idle(&self) {
@@ -249,7 +249,7 @@ impl Database {
     /// A transaction that was rolled back leaves its pages there, and may have filled the disk.
     /// SQLite truncates the log only after a checkpoint, which itself needs space.
     fn remove_uncommitted_frames(&self, writer: &Writer) -> io::Result<()> {
-        let bytes = self.wal.metadata()?.len();
+        let bytes = self.wal.len()?;
         if bytes <= MAX_WAL_BYTES {
             return Ok(());
         }
@@ -264,7 +264,7 @@ impl Database {
             writer.unrestricted(|db| pragma(db, "page_size")).map_err(io_error)?.cast_unsigned();
         let committed_bytes = WAL_HEADER_BYTES + frames * (FRAME_HEADER_BYTES + page_size);
         if committed_bytes + MAX_WAL_BYTES < bytes {
-            self.wal.set_len(committed_bytes)?;
+            self.wal.truncate(committed_bytes)?;
         }
         Ok(())
     }
@@ -272,7 +272,7 @@ impl Database {
     /// Overlapping reads keep SQLite from ever restarting its log, but none starts during this
     /// call. Returns whether the log is small afterwards.
     fn truncate_large_wal(&self, is_low_on_space: bool) -> io::Result<bool> {
-        let bytes = self.wal.metadata()?.len();
+        let bytes = self.wal.len()?;
         let waited_at_bytes = self.waited_at_bytes.load(Ordering::Relaxed);
         if bytes > MAX_WAL_BYTES && self.readers.has_open_export() {
             // Neither a wait nor an interruption of the reads would let the log be reused.
@@ -325,9 +325,7 @@ impl Database {
             self.needs_compaction.store(false, Ordering::Relaxed);
         }
         // A read can keep the log from being reused.
-        while !compaction.is_done()
-            && Instant::now() < deadline
-            && self.wal.metadata()?.len() <= MAX_WAL_BYTES
+        while !compaction.is_done() && Instant::now() < deadline && self.wal.len()? <= MAX_WAL_BYTES
         {
             compaction.step(&db)?;
         }

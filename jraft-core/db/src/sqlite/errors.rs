@@ -2,10 +2,8 @@
 
 use std::{fmt, io};
 
+use jraft_core::internal::platform;
 use rusqlite::{Error, ErrorCode, ffi};
-
-/// The error numbers `ENFILE` and `EMFILE`.
-const TOO_MANY_OPEN_FILES: [i32; 2] = [23, 24];
 
 /// Creates the error for a statement that the store does not allow.
 pub(super) fn refused(reason: &str) -> Error {
@@ -92,7 +90,8 @@ pub(super) fn corruption(symptom: &str) -> io::Error {
 /// Reports an error that passes by itself as a busy resource, after which the library retries.
 ///
 /// These are a lack of file descriptors, which SQLite reports as a file that it cannot open, a lack
-/// of a directory for temporary files, and a lock that another process holds.
+/// of a directory for temporary files, a lock that another process holds, and on Windows, a file
+/// that cannot be deleted until a view is closed.
 pub(super) fn retry_if_transient(error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>());
     let is_transient = match cause.and_then(extended_code) {
@@ -100,7 +99,7 @@ pub(super) fn retry_if_transient(error: io::Error) -> io::Error {
         Some(code) => {
             matches!(code & 0xff, ffi::SQLITE_CANTOPEN | ffi::SQLITE_BUSY | ffi::SQLITE_PROTOCOL)
         }
-        None => error.raw_os_error().is_some_and(|code| TOO_MANY_OPEN_FILES.contains(&code)),
+        None => platform::is_out_of_descriptors(&error) || platform::is_in_use(&error),
     };
     if is_transient { io::Error::new(io::ErrorKind::ResourceBusy, error) } else { error }
 }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
-use jraft_core::internal::private_file;
+use jraft_core::internal::platform::{open_dir, private_file};
 use jraft_core::store::Backup;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension};
@@ -274,7 +274,7 @@ fn create_file(backup: &Path, file: &Path, options: &FileOptions) -> io::Result<
         .and_then(|()| fs::hard_link(&partial, file));
     let removal = fs::remove_file(&partial);
     result.and(removal)?;
-    File::open(std::path::absolute(file)?.with_file_name("."))?.sync_all()?;
+    open_dir(&std::path::absolute(file)?.with_file_name("."))?.sync_all()?;
     Ok(backup.version())
 }
 

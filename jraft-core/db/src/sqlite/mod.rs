@@ -168,6 +168,7 @@ mod statistics;
 mod transaction;
 mod view;
 mod virtual_tables;
+mod wal_file;
 mod writer;
 
 use std::fs::{self, File};
@@ -250,19 +251,23 @@ impl Sqlite {
         Arc::clone(&self.database.lock())
     }
 
-    /// Deletes the files, which open views can continue to read. Then opens the database in the
-    /// file `replacement`, or else an empty one.
+    /// Deletes the files. Then opens the database in the file `replacement`, or else an empty one.
+    ///
+    /// On Unix, open views continue to read the deleted files. Windows does not delete a file that
+    /// SQLite has open, so there this fails without effect until all views are closed.
     fn replace_database(&self, replacement: Option<&Path>) -> io::Result<()> {
         let path = self.connector.path();
+        // The new files may need the space and the file descriptors of the old ones.
+        self.database().close_idle();
+
         // SQLite discards a log without its database, but the reverse could be a corrupt state.
         remove_if_exists(path)?;
         self.lock.sync()?;
+        self.database().wal.close();
         remove_if_exists(&path.with_file_name(WAL_FILE))?;
         remove_if_exists(&path.with_file_name(WAL_INDEX_FILE))?;
         self.lock.sync()?;
 
-        // The new files may need the space and the file descriptors of the old ones.
-        self.database().close_idle();
         if let Some(replacement) = replacement {
             fs::rename(replacement, path)?;
         }
@@ -397,5 +402,5 @@ fn build_database(file: &Connector, input: &mut dyn BufRead) -> io::Result<()> {
     writer::create_internal_tables(&db).map_err(io_error)?;
     dump::import(&db, input)?;
     drop(db);
-    File::open(file.path())?.sync_all()
+    File::options().write(true).open(file.path())?.sync_all()
 }

@@ -30,7 +30,7 @@ impl Durability for SimDisk {
         let holds_data = |path: &Path| {
             let kind = path.extension().and_then(OsStr::to_str);
             !matches!(kind, Some("new" | "spare" | "tmp"))
-                && !path.to_string_lossy().contains("/damaged_")
+                && !path.iter().any(|part| part.to_string_lossy().starts_with("damaged_"))
         };
         // The first comparison is only a fast path that avoids examining each file.
         op < self.oldest_unsynced_op_under(target)

@@ -30,7 +30,8 @@ pub const MAX_NAME_BYTES: usize = 1024;
 ///
 /// Returns [`StorageError::Malformed`] if there are more than [`MAX_FILES`], or if a name is too
 /// long, reserved or repeated, could escape the snapshot directory, or is also a parent directory
-/// in another name, as with `a` and `a/b`.
+/// in another name, as with `a` and `a/b`. Windows also rejects what is no file name there, such as
+/// `a:b` and `nul`.
 pub fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), StorageError> {
     let mut unique_names = BTreeSet::new();
     for name in names {
@@ -68,10 +69,26 @@ fn check_name(name: &str) -> Result<(), &'static str> {
             _ if part.len() > MAX_COMPONENT_BYTES => {
                 return Err("has a component that is too long");
             }
+            _ if cfg!(windows) && !is_file_name_on_windows(part) => {
+                return Err("is not allowed on Windows");
+            }
             _ => {}
         }
     }
     Ok(())
+}
+
+/// Windows would take `c:x` for a path on another drive, `x.` for `x`, and `nul.x` for a device.
+fn is_file_name_on_windows(part: &str) -> bool {
+    let stem = part.split('.').next().unwrap_or(part).trim_end().to_ascii_lowercase();
+    let is_numbered_device = ["com", "lpt"].iter().any(|device| {
+        stem.strip_prefix(device).is_some_and(|number| {
+            number.chars().count() == 1 && number.chars().all(char::is_numeric)
+        })
+    });
+    let is_device = is_numbered_device
+        || ["con", "conin$", "conout$", "prn", "aux", "nul"].contains(&stem.as_str());
+    !is_device && !part.contains([':', '*', '?', '"', '<', '>', '|']) && !part.ends_with(['.', ' '])
 }
 
 fn invalid_name(name: &str, reason: &'static str) -> StorageError {
@@ -90,10 +107,18 @@ mod tests {
     #[test]
     fn accepts_ordinary_file_names() {
         assert_eq!(
-            check(&["data", "a/b/c", "a/b/d", "Größe-1.sst", "127.0.0.1:8081", "..a", "a..b", " "]),
+            check(&["data", "a/b/c", "a/b/d", "Größe-1.sst", "..a", "a..b", "com10", "null"]),
             Ok(())
         );
         assert_eq!(check(&[]), Ok(()));
+    }
+
+    #[test]
+    fn only_windows_rejects_names_that_are_special_there() {
+        for name in ["127.0.0.1:8081", " ", "c:x", "a.", "a?", "NUL", "aux.txt", "com1", "con .x"] {
+            assert!(!is_file_name_on_windows(name), "{name:?}");
+            assert_eq!(check(&[&format!("dir/{name}")]).is_err(), cfg!(windows), "{name:?}");
+        }
     }
 
     #[test]

@@ -164,7 +164,8 @@ pub trait Store: Send + Sync + 'static {
     /// header.
     ///
     /// # Errors
-    /// Fails on an I/O error.
+    /// Fails on an I/O error. Windows may refuse to delete the files of an open view: return
+    /// [`io::ErrorKind::ResourceBusy`] then.
     fn clear(&self) -> io::Result<()>;
 
     /// Returns unused space to the file system. Called every two seconds. No command is applied

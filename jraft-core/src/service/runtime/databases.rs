@@ -15,10 +15,6 @@ use super::directories::DirPath;
 use crate::node::Node;
 use crate::sync::Mutex;
 
-/// The system or the process has no file descriptor left. All Unix systems use these numbers.
-const ENFILE: i32 = 23;
-const EMFILE: i32 = 24;
-
 /// Where a [`Store`](crate::store::Store) keeps the data of one group. Cloning is cheap.
 #[derive(Clone)]
 pub struct Location {
@@ -29,14 +25,14 @@ pub struct Location {
 /// The database directories of a runtime, by their resolved paths.
 pub(super) type Databases = Mutex<BTreeMap<PathBuf, Arc<Directory>>>;
 
-/// Returns whether a system call can succeed later without a repair: `EMFILE`, `ENFILE`, `ENOMEM`
-/// or `EINTR`.
+/// Returns whether a system call can succeed later without a repair: `EMFILE`, `ENFILE`, `ENOMEM`,
+/// `EINTR`, or their equivalents on Windows.
 ///
 /// A [`Store`](crate::store::Store) should retry such a call, unless it is an fsync: a second fsync
 /// can succeed although data was lost. An error that wraps another is not transient.
 pub fn is_transient_error(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::OutOfMemory | io::ErrorKind::Interrupted)
-        || matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
+        || jraft_storage::platform::is_out_of_descriptors(error)
 }
 
 impl Runtime {

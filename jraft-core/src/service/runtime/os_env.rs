@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 
 use super::pool::Pool;
+use crate::platform::{self, uptime};
 use crate::service::block_on::block_on;
 use crate::sync::panic_text;
 
@@ -75,31 +76,6 @@ fn entropy() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-/// Returns a monotonic time that keeps advancing while the system is suspended. If the clock
-/// stopped during a suspension, a leader could rely on an expired lease after the system resumes.
-#[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
-fn uptime() -> Duration {
-    #[cfg(not(target_vendor = "apple"))]
-    let clock = rustix::time::ClockId::Boottime;
-    // On macOS, `CLOCK_MONOTONIC` advances while the system is suspended, but `Instant` does not.
-    #[cfg(target_vendor = "apple")]
-    let clock = rustix::time::ClockId::Monotonic;
-    read_clock(clock)
-}
-
-#[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
-fn read_clock(clock: rustix::time::ClockId) -> Duration {
-    let time = rustix::time::clock_gettime(clock);
-    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
-}
-
-#[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
-fn uptime() -> Duration {
-    static START: std::sync::LazyLock<std::time::Instant> =
-        std::sync::LazyLock::new(std::time::Instant::now);
-    START.elapsed()
-}
-
 fn time_since(start: Duration) -> MonoTime {
     MonoTime::from_nanos(uptime().saturating_sub(start).as_nanos() as u64)
 }
@@ -138,11 +114,8 @@ impl Clock for OsClock {
         Box::pin(async move { sleep_on(event_loop, deadline.since(time_since(start))).await })
     }
 
-    /// Returns the total time for which the system has been suspended since it booted.
-    #[cfg(any(target_os = "linux", target_os = "android"))]
     fn suspended(&self) -> Duration {
-        let awake_time = read_clock(rustix::time::ClockId::Monotonic);
-        uptime().saturating_sub(awake_time)
+        platform::suspended_time()
     }
 
     fn sleep_blocking(&self, time: Duration) {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::future::{join_all, select_all};
 use indicatif::ProgressBar;
 use jraft_cluster::admin::{Admin, InitOptions};
-use jraft_cluster::cli::shutdown_signal;
 use jraft_core::Runtime;
+use jraft_core::shutdown_signal;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::sleep;
 
@@ -87,7 +87,7 @@ pub(super) async fn run(args: Args) -> Result<()> {
     }
     let result = tokio::select! {
         result = demo.supervise(&mut processes) => result,
-        () = signal => Ok(()),
+        _ = signal => Ok(()),
     };
     join_all(processes.iter_mut().map(|process| process.child.kill())).await;
     result

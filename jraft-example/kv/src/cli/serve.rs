@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_cluster::cli::shutdown_signal;
+use jraft_core::shutdown_signal;
 use jraft_core::{Runtime, default_logger};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -43,7 +43,7 @@ pub(super) async fn run(args: ServeArgs) -> Result<()> {
     };
     tokio::select! {
         result = serve => drop(result?),
-        () = signal => {}
+        _ = signal => {}
         () = stdin_closed(), if args.exit_on_eof => {}
     }
 

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use jraft_test_support::files::with_slashes;
+
 use super::*;
 
 /// Returns a disk with a durable directory that contains two files.
@@ -23,7 +25,7 @@ fn disk_with_dir(name: &str) -> SimDisk {
 /// changes. Returns each distinct list of files that remained, with paths relative to `/d`.
 fn power_loss_outcomes(disk: &SimDisk) -> BTreeSet<Vec<String>> {
     let relative_name =
-        |(path, _): (PathBuf, u64)| path.to_str().unwrap()["/d/".len()..].to_owned();
+        |(path, _): (PathBuf, u64)| with_slashes(path.display())["/d/".len()..].to_owned();
     let files_after_power_loss = |seed| {
         disk.fork().crash(Crash::Tear(seed)).files().into_iter().map(relative_name).collect()
     };

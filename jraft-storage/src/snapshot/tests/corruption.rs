@@ -8,6 +8,8 @@
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use jraft_test_support::files::with_slashes;
+
 use super::contract::{FROM_LEADER, NO_INSTALL_PENDING, TAKEN_LOCALLY};
 use super::*;
 use crate::proto_file;
@@ -109,7 +111,10 @@ fn opens_without_snapshot_and_logs_reason_if_all_are_corrupt() {
         let mut storage = FileSnapshotStorage::new(Arc::new(disk.clone()), ROOT, log);
         assert!(storage.open().unwrap().newest.is_none());
         let text = lines.lock().concat();
-        assert!(text.contains(expected) && text.contains("/snapshot/snapshot_20"), "{text}");
+        assert!(
+            text.contains(expected) && with_slashes(&text).contains("/snapshot/snapshot_20"),
+            "{text}"
+        );
         assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_20"]);
         save(&mut storage, 20, FROM_LEADER).unwrap();
     }
@@ -148,6 +153,7 @@ fn keeps_snapshot_after_transient_read_error() {
 /// A read error, as from a bad sector, counts as corruption. In contrast, a file that cannot be
 /// opened may be intact, so its snapshot is not quarantined.
 #[test]
+#[cfg_attr(windows, ignore = "Windows needs a privilege for symbolic links")]
 fn quarantines_on_read_error_but_not_on_open_error() {
     let disk = disk_with_snapshots(&[10, 20]);
     disk.set_read_fault(Some(Arc::new(|path, _, _| {
@@ -168,7 +174,7 @@ fn quarantines_on_read_error_but_not_on_open_error() {
     // A symbolic link to itself cannot be opened, even by root.
     let path = dir.path().join("snapshot_20/data");
     std::fs::remove_file(&path).unwrap();
-    std::os::unix::fs::symlink(&path, &path).unwrap();
+    jraft_test_support::files::symlink(&path, &path);
     let error = real_storage().open().map(drop).unwrap_err().to_string();
     assert!(error.contains("open ") && error.contains("snapshot_20/data"), "{error}");
     assert!(dir.path().join("snapshot_20").exists() && dir.path().join("snapshot_10").exists());

@@ -18,6 +18,7 @@
 use std::io::{ErrorKind, Write as _};
 
 use jraft_spi::snapshot::{FileChecksum, SnapshotFile, sha256};
+use jraft_test_support::files::with_slashes;
 
 use super::*;
 use crate::sim_disk::HookAction;
@@ -119,7 +120,7 @@ fn seal_rejects_size_mismatch_and_invalid_name() {
     for (name, _) in files(20) {
         draft.create(name).unwrap().write_all(b"x").unwrap();
     }
-    let error = draft.seal(&table(20)).unwrap_err().to_string();
+    let error = with_slashes(draft.seal(&table(20)).unwrap_err());
     assert!(error.contains("temp/data: expected 3000 bytes, found 1"), "{error}");
     let mut invalid_table = table(20);
     invalid_table.files[0].name = "../data".into();
@@ -205,7 +206,8 @@ fn state_machine_can_write_draft_directory_directly() {
     // Removing the snapshot must not follow this symbolic link.
     let link_target = tempfile::tempdir().unwrap();
     std::fs::write(link_target.path().join("keep"), "").unwrap();
-    std::os::unix::fs::symlink(link_target.path(), draft.dir().unwrap().join("link")).unwrap();
+    #[cfg(unix)] // Windows needs a privilege for symbolic links.
+    jraft_test_support::files::symlink(link_target.path(), draft.dir().unwrap().join("link"));
     draft.seal(&table(20)).unwrap();
     let snapshot = storage.publish(draft, false).unwrap();
     assert_eq!(snapshot.dir().unwrap(), dir.path().join("snapshot_20"));

@@ -4,6 +4,8 @@
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use jraft_test_support::files::with_slashes;
+
 use super::model::{Crash, configuration};
 use super::*;
 use crate::Disk;
@@ -140,7 +142,7 @@ fn missing_or_corrupt_end_is_data_loss() {
         for _ in 0..2 {
             let log = open(&disk).unwrap();
             assert_lost_after(&log, 30);
-            assert!(log.recovered.data_loss.unwrap().starts_with("/data/END is "));
+            assert!(with_slashes(log.recovered.data_loss.unwrap()).starts_with("/data/END is "));
         }
     }
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use jraft_spi::LogIndex;
 use jraft_spi::storage::OpenedLog;
+use jraft_test_support::files::with_slashes;
 
 use super::model::{Call, Crash, Runner};
 use super::*;
@@ -36,7 +37,7 @@ fn full_disk_blocks_appends_until_space_is_freed() {
     disk.set_capacity(Some(used_bytes + SMALL_SEGMENT / 2));
     let error = fill_up(&mut log, &mut written);
     assert!(error.is_full(), "{error}");
-    let text = error.to_string();
+    let text = with_slashes(&error);
     assert!(text.contains("no space left for /data/log") && text.contains("free some"), "{text}");
     assert!(text.contains(&format!("the next log segment needs {SMALL_SEGMENT} bytes")), "{text}");
     assert_eq!(written.len(), 11, "the entries must fill one segment");

@@ -6,7 +6,6 @@ use jraft_cluster::BoxError;
 use jraft_cluster::cli::MachineArgs;
 use jraft_core::client::{Client, GroupClient};
 use jraft_core::{NodeOptions, RaftGroupService, Runtime};
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::app::{Scan, Values, ValuesApi};
 
@@ -14,7 +13,7 @@ const NAME: &str = "values";
 
 /// Runs a member until SIGTERM. It takes the arguments of a machine, so that a script can use both.
 pub(crate) async fn run_member<S: Scan>(args: &MachineArgs) -> Result<(), BoxError> {
-    let mut terminate = signal(SignalKind::terminate())?;
+    let shutdown = jraft_core::shutdown_signal()?;
     let mut options = NodeOptions::default();
     for pair in &args.set {
         options.set_pair(pair)?;
@@ -31,7 +30,7 @@ pub(crate) async fn run_member<S: Scan>(args: &MachineArgs) -> Result<(), BoxErr
     tokio::select! {
         biased;
         error = service.stopped() => return Err(error.into()),
-        _ = terminate.recv() => {}
+        _ = shutdown => {}
     }
     Ok(service.shutdown().await?)
 }

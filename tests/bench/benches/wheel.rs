@@ -14,8 +14,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use hashed_wheel_timer::{TimerTask, WheelTimer};
+use jraft_core::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
 use jraft_core::timer::{Timer, Wheel};
-use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
 
 const TIMERS: u64 = 10_000;
 

@@ -1,14 +1,16 @@
-//! Checks that the generated protobuf code in `src/pb` is up to date with the files in `proto/`.
+//! Checks that the generated protobuf code of `jraft-spi` is up to date with its `.proto` files.
 
-use std::path::Path;
+use std::path::PathBuf;
+
+use super::source::root;
 
 const FILES: [&str; 4] = ["raft.proto", "storage.proto", "rpc.proto", "cli.proto"];
-const UPDATE_COMMAND: &str = "UPDATE_PB=1 cargo test -p jraft-spi generated";
+const UPDATE_COMMAND: &str = "UPDATE_PB=1 cargo test -p jraft-tests --test tidy generated";
 
 #[test]
 fn generated_code_is_up_to_date() {
     let generated_code = generate();
-    let path = manifest_dir().join("src/pb/jraft.rs");
+    let path = spi_dir().join("src/pb/jraft.rs");
     if is_update_requested() {
         std::fs::write(&path, &generated_code).unwrap();
     }
@@ -21,8 +23,8 @@ fn generated_code_is_up_to_date() {
 }
 
 fn generate() -> String {
-    let descriptors = protox::compile(FILES, [manifest_dir().join("proto")])
-        .expect("the .proto files must compile");
+    let descriptors =
+        protox::compile(FILES, [spi_dir().join("proto")]).expect("the .proto files must compile");
     let dir = tempfile::tempdir().expect("the temporary directory must be created");
     let mut config = prost_build::Config::new();
     config.out_dir(dir.path()).bytes(["."]).disable_comments(["."]);
@@ -35,6 +37,6 @@ fn is_update_requested() -> bool {
     std::env::var("UPDATE_PB").is_ok_and(|value| value == "1")
 }
 
-fn manifest_dir() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+fn spi_dir() -> PathBuf {
+    root().join("jraft-core/spi")
 }
