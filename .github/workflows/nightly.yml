@@ -24,4 +24,4 @@ jobs:
     uses: ./.github/workflows/stage.yml
     with:
       stage: ${{ matrix.stage }}
-      timeout-minutes: 120
+      timeout-minutes: 240

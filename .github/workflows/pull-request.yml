@@ -28,6 +28,7 @@ jobs:
           - tutorial
           - features
           - msrv
+          - cross-check
           - deny
           - promtool
           - actionlint
@@ -37,9 +38,13 @@ jobs:
     with:
       stage: ${{ matrix.stage }}
 
-  # Only compiles. The tests need Linux.
-  macos:
+  # The commands of the README, on the systems that are supported for development.
+  other-systems:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-15, windows-2025]
     uses: ./.github/workflows/stage.yml
     with:
-      stage: msrv
-      os: macos-15
+      stage: quick-start
+      os: ${{ matrix.os }}

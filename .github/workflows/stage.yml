@@ -22,6 +22,11 @@ on:
 permissions:
   contents: read
 
+defaults:
+  run:
+    # On Windows, this is the bash of Git.
+    shell: bash
+
 env:
   CARGO_TERM_COLOR: always
   # Pinned, so that a Rust release with new lints does not fail unrelated changes.
@@ -80,6 +85,7 @@ jobs:
               sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 ;;
             semver) crate cargo-semver-checks ;;
             soak) packages iproute2 nftables python3-matplotlib ;;
+            transfers) packages e2fsprogs iproute2 ;;
           esac
 
       - if: steps.tools.outputs.crate
@@ -129,6 +135,7 @@ jobs:
           path: |
             target/chart/*/*.log
             target/coverage
+            target/all
             target/faults
             target/interop/*/*.out
             target/interop/*/*.err
