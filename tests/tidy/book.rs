@@ -3,7 +3,7 @@
 
 use jraft_core::NodeOptions;
 
-use super::documents::{assert_generated_section, code_blocks, find_file};
+use super::documents::{DOCTESTED_PAGES, assert_generated_section, code_blocks, find_file};
 use super::source::{Source, root};
 use super::{assert_clean, assert_finds, repository};
 
@@ -15,7 +15,7 @@ fn pages(files: &[Source]) -> impl Iterator<Item = &Source> {
 fn uncompiled_samples(files: &[Source]) -> Vec<String> {
     let sources: Vec<String> = files
         .iter()
-        .filter(|file| file.path.ends_with(".rs") || file.path == "README.md")
+        .filter(|file| file.path.ends_with(".rs") || DOCTESTED_PAGES.contains(&file.path.as_str()))
         .map(|file| normalize(&file.text))
         .collect();
     let mut findings = Vec::new();

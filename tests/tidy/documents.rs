@@ -58,16 +58,19 @@ fn quick_start_errors(files: &[Source]) -> Vec<String> {
     findings
 }
 
-/// Reports Rust samples in the README that its doctests in `jraft-example` would skip, or that need
+/// The pages that `jraft-example` compiles as doctests.
+pub(crate) const DOCTESTED_PAGES: [&str; 2] = ["README.md", "docs/develop/programs.md"];
+
+/// Reports Rust samples in the [`DOCTESTED_PAGES`] that the doctests would skip, or that need
 /// hidden lines and therefore do not compile when pasted.
 fn uncompiled_samples(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
-    for file in files.iter().filter(|file| file.path == "README.md") {
+    for file in files.iter().filter(|file| DOCTESTED_PAGES.contains(&file.path.as_str())) {
         for (fence, block) in code_blocks(&file.text) {
             let is_compiled = matches!(fence, "```rust" | "```rust,no_run");
             let has_hidden_line = block.iter().any(|line| line.trim_start().starts_with("# "));
             if fence.starts_with("```rust") && (!is_compiled || has_hidden_line) {
-                findings.push(format!("README.md: not compiled as shown: {fence} {block:?}"));
+                findings.push(format!("{}: not compiled as shown: {fence} {block:?}", file.path));
             }
         }
     }
@@ -203,7 +206,9 @@ fn readme_counter_matches_program() {
 fn every_readme_sample_is_compiled() {
     let files = repository();
     let doctests = &find_file(files, "jraft-example/src/lib.rs").text;
-    assert!(doctests.contains(r#"#[doc = include_str!("../../README.md")]"#));
+    for page in DOCTESTED_PAGES {
+        assert!(doctests.contains(&format!(r#"#[doc = include_str!("../../{page}")]"#)), "{page}");
+    }
     assert_clean(&uncompiled_samples(files));
     let samples = "```rust\nf();\n```\n```rust,ignore\nf();\n```\n```rust\n# fn f() {}\n```\n";
     assert_finds(2, "README.md", samples, uncompiled_samples);
