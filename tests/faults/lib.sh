@@ -5,26 +5,34 @@
 # Every resource of a test case is named after the case's directory, so that `clean` can find its
 # namespaces, processes and mounts even if the run was killed.
 #
-# run.sh sets $scenario, $programs (the directory of the binaries) and $logs (where to save logs).
+# run.sh sets $scenario, $job (the scenario with its arguments), $programs (the directory of the
+# binaries) and $logs (where to save logs).
 # $groups is the number of groups in each counter-server. "The leader" is that of the first group.
 
-failures=0 groups=1 members="1 2 3" work_dir="" peers="" client_ns="" options=()
+. "$(dirname "${BASH_SOURCE[0]}")/../support/checks.sh"
+
+groups=1 members="1 2 3" work_dir="" peers="" client_ns="" options=()
 declare -A host ns pid
 
 log() { printf '%s  %s\n' "$(date +%T)" "$*"; }
-abort() { echo "not tested: $*" >&2; exit 2; }
+abort() { # REASON: ends the job because of a missing tool or permission, or a wrong argument
+  echo "not tested: $*" >&2
+  [ "$failed_checks" = 0 ] || end_job
+  exit 2
+}
 require_root() { [ "$(id -u)" = 0 ] || abort "namespaces, mounts and frozen disks require root"; }
 require() { command -v "$1" >/dev/null || abort "$1 is missing; on Debian: apt-get install $2"; }
 
-check() { # DESCRIPTION CONDITION: checks an awk condition, and counts a failure if it is false
-  if awk "BEGIN {exit !($2)}"; then log "  ok      $1"; else log "  FAILED  $1"; failures=$((failures + 1)); fi
+fail() { # REASON: fails the job at once, because the scenario cannot continue
+  check "$1" 0
+  end_job
 }
-retry_for() { # SECONDS COMMAND...: retries the command until it succeeds, or fails on timeout
-  local deadline=$((${EPOCHREALTIME/./} + $1 * 1000000)); shift
-  until "$@"; do [ "${EPOCHREALTIME/./}" -lt "$deadline" ] || return 1; sleep 0.1; done
+fail_with_logs() { fail "the members last logged: $(tail -qn 1 "$work_dir"/*.err)"; }
+sleep_until() { # START_TIME SECONDS: sleeps until that long after the start
+  local remaining
+  remaining=$(calc "$1 + $2 - $EPOCHREALTIME" 1)
+  is_true "$remaining <= 0" || sleep "$remaining"
 }
-calc() { awk "BEGIN {printf \"%.${2:-0}f\", ($1)}"; } # EXPRESSION [DECIMALS]: evaluates it with awk
-seconds_since() { calc "$EPOCHREALTIME - $1" 1; } # START_TIME: prints the elapsed seconds
 
 # --- Setup and cleanup
 
@@ -41,6 +49,10 @@ end_case() {
   [ -z "$logs" ] || { mkdir -p "$logs/$scenario/${case_name//[ \/]/-}" && cp "$work_dir"/*.out "$work_dir"/*.err "$_" 2>/dev/null; }
   clean "$work_dir" 2>/dev/null # hides bash's reports of killed jobs
   work_dir=""
+}
+end_job() {
+  end_case
+  exit_with_result "$job"
 }
 clean() { # DIR: thaws and unmounts the disks, kills the processes and deletes the data
   local dir name names
@@ -155,7 +167,7 @@ for path in sys.argv[1:]:
 remount_disks() { # waits until the files are closed
   local i
   for i in 1 2 3; do
-    retry_for 5 umount "$work_dir/data$i" && mount -o loop "$work_dir/disk$i" "$work_dir/data$i" || abort "cannot mount a file system again"
+    retry_for "$grace_seconds" umount "$work_dir/data$i" && mount -o loop "$work_dir/disk$i" "$work_dir/data$i" || abort "cannot mount a file system again"
   done
 }
 
@@ -170,7 +182,7 @@ start_bench() { # ARGUMENT...: starts three jraft-bench processes and waits for 
       --progress-ms 100 "$@" >"$work_dir/$i.out" 2>"$work_dir/$i.err" &
     pid[$i]=$!
   done
-  retry_for 20 leader >/dev/null || abort "no leader after 20 s: $(tail -qn 1 "$work_dir"/*.err)"
+  check_within 20 "a leader is elected" has_leader || fail_with_logs
 }
 start_server() { # MEMBER [OPTION...]: starts or restarts one counter-server
   ip netns exec "${ns[$1]}" "$programs/counter-server" "$work_dir/data$1/node" counter "${host[$1]}" "$peers" "${options[@]}" "${@:2}" \
@@ -181,7 +193,13 @@ restart_all() { local i; for i in 1 2 3; do start_server "$i" "$@"; done; } # [O
 
 kill_member() { kill -KILL "${pid[$1]}"; wait "${pid[$1]}" 2>/dev/null; } # MEMBER
 
-leader() { # prints the member number of the leader of the latest term, according to the members' logs
+leader() { retry_for "$grace_seconds" current_leader; } # prints its member number; waits during an election
+has_leader() { current_leader >/dev/null; }
+has_leader_other_than() { # MEMBER
+  local current
+  current=$(current_leader) && [ "$current" != "$1" ]
+}
+current_leader() { # prints the member number of the leader of the latest term, according to the members' logs
   local changes line term
   changes=$(grep ' role changed ' "$work_dir"/?.err | grep -v 'counter-[0-9]')
   line=$(sed -En 's/^.*(.)\.err:.* to leader \(term ([0-9]+).*/\1 \2/p' <<<"$changes" | sort -n -k 2 | tail -1)
@@ -212,7 +230,7 @@ has_converged() { # succeeds if all members have the same applied count, and it 
 }
 check_same_entries() { # checks that all jraft-bench members end with the same entries
   local all_members_agree=0
-  if retry_for 90 has_converged; then
+  if check_within 90 "all members have applied the same number of entries" has_converged; then
     kill -TERM "${pid[@]}"
     wait "${pid[@]}"
     all_members_agree=$(grep -ho '"applied".*' "$work_dir"/?.out | sort | uniq -c | awk '$1 == 3' | wc -l)
@@ -223,19 +241,27 @@ check_same_entries() { # checks that all jraft-bench members end with the same e
 
 # --- Diagnosis
 
-check_cause() { # GROUP CAUSE...: checks that the last leader change had one of these causes (`none`: no change)
-  local diagnosis code is_expected
-  [ -x "$programs/jraft-admin" ] || { log "  NOT TESTED: $programs does not contain jraft-admin"; return; }
+# On a busy machine, another election can follow the one that the fault has caused. It is therefore
+# a safety check that some leader change has the expected cause, and a timing check that the last
+# one has it.
+check_cause() { # GROUP CAUSE...: checks that a leader change had one of these causes (`none`: no change)
+  local diagnosis causes expected
+  [ -x "$programs/jraft-admin" ] || abort "$programs does not contain jraft-admin"
   diagnosis=$(in_namespace "$client_ns" "$programs/jraft-admin" "$peers" -g "$1" why)
   log "  ${diagnosis//$'\n'/$'\n'          }"
-  code=$(in_namespace "$client_ns" "$programs/jraft-admin" "$peers" -g "$1" why --json)
-  case $code in
-    *'"changes":[]'*) code=none ;;
-    *'"changes":'*) code=$(grep -o '"code":"[a-z_]*"' <<<"${code#*\"changes\":}" | head -1 | cut -d'"' -f4) ;;
-    *) code=no_response ;;
-  esac
-  case " ${*:2} " in *" $code "*) is_expected=1 ;; *) is_expected=0 ;; esac
-  check "jraft-admin why reports: ${*:2}" "$is_expected == 1"
+  causes=$(leader_change_causes "$1")
+  expected=$(printf '%s\n' "${@:2}")
+  check "jraft-admin why reports: ${*:2}" "$(grep -cxF "$expected" <<<"$causes") > 0" || return
+  check_bound "no other leader change follows: $(xargs <<<"${causes#none$'\n'}")" "$(tail -1 <<<"$causes" | grep -cxF "$expected") > 0"
+}
+leader_change_causes() { # GROUP: prints `none`, and then the cause of each leader change, oldest first
+  local json
+  json=$(in_namespace "$client_ns" "$programs/jraft-admin" "$peers" -g "$1" why --last 100 --json)
+  [[ $json == *'"changes":'* ]] || return
+  echo none
+  # The records in `facts` can have a code too, but only that of a diagnosis precedes these fields.
+  json=${json#*\"changes\":}
+  grep -oE '"code":"[a-z_]*","(facts|old_leader)"' <<<"${json%\"no_leader\":*}" | cut -d'"' -f4
 }
 
 # --- Counter clients. They address all groups, and print one line per group. They append the sums of
@@ -247,18 +273,21 @@ start_counter() { # OPTION...: starts three servers; the options also apply to r
   [ "$groups" = 1 ] || options+=(--groups "$groups")
   client_command=("$programs/counter-client" --groups "$groups" --outcomes "$work_dir/outcomes" counter)
   for i in $members; do start_server "$i"; done
-  retry_for 20 leader >/dev/null && client "$peers" --timeout-ms 20000 get >/dev/null ||
-    abort "no leader after 20 s: $(tail -qn 1 "$work_dir"/*.err)"
+  check_within 20 "a leader is elected" has_leader || fail_with_logs
+  check_within 20 "every group serves a read" serves_reads || fail_with_logs
 }
 client() { in_namespace "$client_ns" "${client_command[@]}" "$@" 2>>"$work_dir/client.err"; } # PEERS COMMAND ...
 add() { client "$1" --timeout-ms "$2" add 1 >/dev/null; } # PEERS TIMEOUT_MS: succeeds if each group acknowledges a write
+# A longer timeout would also make the client wait longer for a member that does not respond.
+read_counter() { retry_for "$grace_seconds" client "$1" get; } # PEERS: prints the value of each group
+serves_reads() { client "$peers" --timeout-ms 20000 get >/dev/null; }
 peers_except() { tr , '\n' <<<"$peers" | grep -vF "${host[$1]}" | paste -sd,; } # MEMBER
 run_load() { # CLIENTS SECONDS: generates load
   client "$peers" --timeout-ms 5000 load --concurrency "$1" --seconds "$2" >"$work_dir/load.out"
 }
 # The timeout outlasts the faults, so that no outcome is unknown and the sums must be exact.
-start_load() { # CLIENTS: generates load until `stop_load`
-  nsenter --net="/run/netns/$client_ns" "${client_command[@]}" "$peers" --timeout-ms 60000 load --concurrency "$1" --seconds 3600 \
+start_load() { # CLIENTS [TIMEOUT_MS]: generates load until `stop_load`
+  nsenter --net="/run/netns/$client_ns" "${client_command[@]}" "$peers" --timeout-ms "${2:-60000}" load --concurrency "$1" --seconds 3600 \
     >"$work_dir/load.out" 2>>"$work_dir/client.err" &
   load_pid=$!
 }
@@ -278,21 +307,18 @@ has_caught_up_to() { # MEMBER VALUES: succeeds if its local counter of each grou
 }
 compare_counters() { # sets `lost` and `duplicated` to the number of groups whose counter is too low or too high
   local values total acked unknown
-  values=$(client "$peers" get) || return
+  values=$(read_counter "$peers") || return
   read -r total acked unknown lost duplicated < <(paste <(echo "$values") <(outcome_sums) | awk '
     { total += $1; acked += $2; unknown += $3; lost += ($1 < $2); duplicated += ($1 > $2 + $3) }
     END { print total, acked, unknown, lost, duplicated }')
   log "  counter $total; $acked acknowledged, $unknown unknown"
 }
 check_counter() {
-  local lost duplicated
+  local lost duplicated start=$EPOCHREALTIME
   compare_counters || { check "the counter can be read" 0; return; }
+  check_duration "$start" 10 "the counter is read"
   check "no acknowledged write is lost" "$lost == 0"
   check "no write is applied twice" "$duplicated == 0"
-}
-check_within() { # SECONDS DESCRIPTION COMMAND...: checks that the command succeeds within that time
-  local start=$EPOCHREALTIME
-  if retry_for "$1" "${@:3}"; then check "$2 within $1 s: $(seconds_since "$start") s" 1; else check "$2 within $1 s" 0; fi
 }
 admin_all() { in_namespace "$client_ns" "$programs/jraft-admin" --all "$@"; } # PEERS COMMAND ...
 is_healthy() { admin_all "$1" status >"$work_dir/status.out" 2>&1; } # PEERS: succeeds if every member of every group is healthy
@@ -300,24 +326,21 @@ is_healthy() { admin_all "$1" status >"$work_dir/status.out" 2>&1; } # PEERS: su
 # The scenario must define `inject_fault` and `remove_fault`. The arguments are passed to
 # `check_cause`.
 run_failover() { # CAUSE...: under load, runs `inject_fault LEADER`, then `remove_fault LEADER` 5 s later
-  local victim others start elapsed=never catch_up_time=never target load_pid
+  local victim others start target load_pid
   start_counter
   run_load "$((groups > 32 ? groups : 32))" 20 & load_pid=$!
   sleep 4
   victim=$(leader) others=$(peers_except "$victim")
+  log "  member $victim is the leader"
   start=$EPOCHREALTIME
   inject_fault "$victim"
-  retry_for 10 add "$others" 500 && elapsed=$(seconds_since "$start")
-  sleep "$(calc "5 > $(seconds_since "$start") ? 5 - $(seconds_since "$start") : 0" 1)"
-  target=$(client "$others" get)
-  start=$EPOCHREALTIME
+  check_since "$start" 5 "another member acknowledges a write" add "$others" 500
+  sleep_until "$start" 5
+  target=$(read_counter "$others")
   remove_fault "$victim"
-  retry_for 15 has_caught_up_to "$victim" "${target:-1}" && catch_up_time=$(seconds_since "$start")
+  check_within 15 "the old leader catches up" has_caught_up_to "$victim" "${target:-1}"
   wait "$load_pid"
   log_load_results
-  log "  old leader: member $victim; failover time: $elapsed s; catch-up time: $catch_up_time s"
-  check "another member acknowledges a write within 5 s" "\"$elapsed\" != \"never\" && $elapsed + 0 <= 5"
-  check "the old leader catches up within 15 s" "\"$catch_up_time\" != \"never\""
   check_cause counter "$@"
   check_counter
 }

@@ -2,13 +2,14 @@
 # Injects faults into real processes: slow links, hung and full disks, kills and pauses.
 #
 #   tests/faults/run.sh [OPTIONS] SCENARIO [ARGUMENT ...]
-#   tests/faults/run.sh [OPTIONS] --all        run every scenario with its defaults, then those for
-#                                              kills and disks with 100 groups, and summarize
+#   tests/faults/run.sh --list                 print the arguments of each job, one job per line
 #   tests/faults/run.sh --clean                clean up after a run that was killed
 #
 #   --programs DIR   test the binaries in DIR (required; `.ci/run faults` builds and passes them)
 #   --groups N       run N groups in each process of the counter example, and check each of them
 #   --logs DIR       keep the output of the processes, in one directory per test case
+#   --timing         also fail if a bound on a duration, a rate or the elections is missed; use
+#                    this on an idle machine
 #   --help           print this text; after a scenario name, print its arguments and checks
 #
 # Requires root, iproute2 and util-linux; a scenario that needs more tools names them if missing.
@@ -28,20 +29,11 @@ usage() {
   for name in $(scenarios); do printf '  %-16s %s\n' "$name" "$(print_help "$script_dir/scenarios/$name.sh" | head -1)"; done
 }
 
-run_all() { # runs each scenario in a separate process
-  local arguments runs status worst_status=0 table=""
-  mapfile -t runs < <(scenarios)
-  runs+=("--groups 100 "{kill,power-loss,full-disk,hung-disk})
-  for arguments in "${runs[@]}"; do
-    "$script_dir/run.sh" --programs "$programs" ${logs:+--logs "$logs"} $arguments
-    status=$?
-    [ "$status" -gt "$worst_status" ] && worst_status=$status
-    table+=$(printf '%-24s %s' "$arguments" "$(status_text "$status")")$'\n'
-  done
-  printf '\n%s' "$table"
-  exit "$worst_status"
+list_jobs() {
+  scenarios
+  echo "life-cycle --on-disk=sqlite"
+  printf -- '--groups 100 %s\n' kill power-loss full-disk hung-disk
 }
-status_text() { case $1 in 0) echo PASS ;; 1) echo FAIL ;; *) echo "not tested" ;; esac; }
 
 programs="" logs="" scenario="" requested_groups=""
 while [ $# -gt 0 ] && [ -z "$scenario" ]; do
@@ -50,7 +42,8 @@ while [ $# -gt 0 ] && [ -z "$scenario" ]; do
     --logs) mkdir -p "${2:?expected a directory}" && logs=$(realpath "$2"); shift ;;
     --groups) requested_groups=${2:?expected a number} groups=$2; shift ;;
     --clean) require_root; clean_all; exit ;;
-    --all) scenario=--all ;;
+    --timing) enforces_bounds=1 ;;
+    --list) list_jobs; exit ;;
     -h | --help) usage; exit ;;
     -*) abort "unknown option: $1; see --help" ;;
     *) scenario=$1 ;;
@@ -59,19 +52,14 @@ while [ $# -gt 0 ] && [ -z "$scenario" ]; do
 done
 [ -n "$scenario" ] || { usage; exit 2; }
 script=$script_dir/scenarios/$scenario.sh
-[ "$scenario" = --all ] || [ -f "$script" ] || abort "unknown scenario: $scenario; available: $(scenarios | xargs)"
+[ -f "$script" ] || abort "unknown scenario: $scenario; available: $(scenarios | xargs)"
 case ${1:-} in -h | --help) print_help "$script"; exit ;; esac
-
-[ "$scenario" != --all ] || [ -z "$requested_groups" ] || abort "--groups needs a single scenario"
 
 require_root
 require ip iproute2; require tc iproute2; require nsenter util-linux
 [ -n "$programs" ] || abort "expected --programs DIR; \`.ci/run faults\` builds the binaries"
-[ "$scenario" = --all ] && run_all
+job="${requested_groups:+--groups $requested_groups }$scenario${*:+ $*}"
 trap end_case EXIT
 trap 'exit 130' INT TERM HUP
 . "$script"
-end_case
-trap - EXIT
-log "$(status_text $((failures > 0))) $scenario$([ "$failures" = 0 ] || echo ": $failures checks failed")"
-exit $((failures > 0))
+end_job

@@ -14,7 +14,7 @@
 # - no call fails, and writes never pause for 10 s, or for 4 s with a frozen database;
 # - after 10 s, the throughput is at least 80% of that before the fault, and each healthy member
 #   serves;
-# - the leadership moves once, and `jraft-admin why` names the cause;
+# - the leadership moves once, within 10 s, and `jraft-admin why` names the cause;
 # - no acknowledged write is lost, and no write is applied twice.
 
 require nft nftables
@@ -43,13 +43,20 @@ inject() { # FAULT LEADER: also sets `cause`
 
 writes_in() { # SECONDS PEERS: prints by how much the counter grows in that time
   local before
-  before=$(client "$2" get)
+  before=$(read_counter "$2")
   sleep "$1"
-  echo $(($(client "$2" get) - before))
+  echo $(($(read_counter "$2") - before))
+}
+
+check_serves_write() { # MEMBER
+  local start=$EPOCHREALTIME
+  client "$peers" --to "${host[$1]}" --timeout-ms $((grace_seconds * 1000)) add 1 >/dev/null
+  check "member $1 acknowledges a write" "$? == 0" || return
+  check_duration "$start" 2 "member $1 responds"
 }
 
 bad_leader() { # FAULT [OPTION...]
-  local i victim others first_term usual recovered cause load_pid tracer_pids=() max_pause_ms=10000
+  local i victim others first_term start usual recovered cause load_pid tracer_pids=() max_pause_ms=10000
   begin_case "$1 ${2:-in memory}"
   set_up_separate_hosts
   if [ "$1" = frozen-database ]; then
@@ -58,27 +65,26 @@ bad_leader() { # FAULT [OPTION...]
   fi
   start_counter "${@:2}"
   victim=$(leader) others=$(peers_except "$victim") first_term=$(highest_term)
-  nsenter --net="/run/netns/$client_ns" "${client_command[@]}" "$peers" load --concurrency 256 --seconds 3600 \
-    >"$work_dir/load.out" 2>>"$work_dir/client.err" &
-  load_pid=$!
+  start_load 256 10000
   sleep 4
   usual=$(writes_in 4 "$others")
 
   log "  member $victim is the leader"
   inject "$1" "$victim"
-  sleep 10
+  start=$EPOCHREALTIME
+  check_within 10 "the leadership moves" has_leader_other_than "$victim"
+  sleep_until "$start" 10
   recovered=$(writes_in 4 "$others")
-  check "the throughput is at least 80% of the usual: $recovered writes instead of $usual" "$recovered >= 0.8 * $usual"
+  check_bound "the throughput is at least 80% of the usual: $recovered writes instead of $usual" "$recovered >= 0.8 * $usual"
   for i in $members; do
     [ "$i" != "$victim" ] || [ "$1" = cut-link ] || continue
-    client "$peers" --to "${host[$i]}" --timeout-ms 2000 add 1 >/dev/null
-    check "member $i acknowledges a write" "$? == 0"
+    check_serves_write "$i"
   done
 
   stop_load
-  check "no call fails" "$(load_field unknown) + $(load_field failed) == 0"
-  check "every pause is shorter than $max_pause_ms ms" "$(load_field longest_gap_ms) < $max_pause_ms"
-  check "the leadership moves once" "$(highest_term) == $first_term + 1"
+  check_bound "no call fails within its timeout of 10 s" "$(load_field unknown) + $(load_field failed) == 0"
+  check_bound "every pause is shorter than $max_pause_ms ms" "$(load_field longest_gap_ms) < $max_pause_ms"
+  check_bound "the leadership moves only once" "$(highest_term) == $first_term + 1"
   [ "${#tracer_pids[@]}" = 0 ] || kill "${tracer_pids[@]}" 2>/dev/null
   [ "$1" != frozen-database ] || fsfreeze -u "$work_dir/data$victim/node/database"
   check_cause counter "$cause"

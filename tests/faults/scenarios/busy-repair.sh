@@ -39,7 +39,7 @@ begin_case "busy repair"
 set_up_shared_host
 : >"$work_dir/before"
 for i in 1 2 3; do start_store "$i"; done
-retry_for 120 has_groups "$groups" '$1 > 256' || abort "the logs are not compacted after 120 s: $(tail -qn 1 "$work_dir"/*.err)"
+check_within 120 "the logs are compacted" has_groups "$groups" '$1 > 256' || fail_with_logs
 kill_member 3
 rm -rf "$work_dir/data3"
 mv "$work_dir/3.err" "$work_dir/3.before.out"
@@ -48,11 +48,11 @@ status >"$work_dir/before"
 
 start=$EPOCHREALTIME
 start_store 3
-retry_for 300 has_groups $((groups * 3 / 4)) '$5 > 0'
+check_within 300 "three quarters of the groups load a snapshot" has_groups $((groups * 3 / 4)) '$5 > 0'
 # Both counts come from one sample, because a transfer can end between two samples.
 read -r waiting compacted < <(status_with_baseline | awk -v retained="$retained_entries" \
   '$5 == 0 {waiting++; compacted += ($1 > $7 + retained)} END {print waiting + 0, compacted + 0}')
-check "groups that still wait after $(seconds_since "$start") s: $waiting; compacted past the retention: $compacted" \
+check_bound "groups that still wait after $(seconds_since "$start") s: $waiting; compacted past the retention: $compacted" \
   "$waiting > 0 && $compacted == $waiting"
 check_within 300 "all members are healthy" is_healthy "$peers"
 log "  repair time: $(seconds_since "$start") s"
@@ -60,12 +60,15 @@ log "  repair time: $(seconds_since "$start") s"
 sleep 10
 
 log "  groups by snapshots loaded: $(status | awk '{print $5}' | sort -n | uniq -c | awk '{printf "%s with %s; ", $1, $2}')"
-check "each group loads one snapshot" "$(count_groups '$5 == 1') == $groups"
+check "each group loads a snapshot" "$(count_groups '$5 > 0') == $groups"
+# An election or a slow transfer can make a group start over.
+check_bound "each group loads only one snapshot" "$(count_groups '$5 == 1') == $groups"
 check "no group saves a copy" "$(count_groups '$4 == $9') == $groups"
 downloads=$(grep -c 'fetching snapshot' "$work_dir/3.err")
-check "each group starts one download: $downloads" "$downloads == $groups"
+check_bound "each group starts one download: $downloads" "$downloads == $groups"
 writes=$(status_with_baseline | awk '{sum += $3 - $8} END {print sum}')
-check "each group acknowledges writes: $(calc "$writes / $(seconds_since "$start")") a second in total" \
+check "each group acknowledges writes" "$(count_groups '$3 > $8') == $groups"
+check_bound "each group acknowledges more than $retained_entries writes: $(calc "$writes / $(seconds_since "$start")") a second in total" \
   "$(count_groups "\$3 - \$8 > $retained_entries") == $groups"
 has_equal_rows() { admin_all "$peers" check-hash >"$work_dir/hash.out" 2>&1; }
 check_within 120 "all members have the same rows" has_equal_rows

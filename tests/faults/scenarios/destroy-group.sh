@@ -13,11 +13,11 @@ require python3 python3
 
 drive_members() { # prints the variables for the checks
   in_namespace "$client_ns" env PYTHONPATH="$script_dir/../support" \
-    python3 -B - "$programs/examples/many_groups" "$peers" "$work_dir" <<'PYTHON'
+    python3 -B - "$programs/examples/many_groups" "$peers" "$work_dir" "$grace_seconds" <<'PYTHON'
 import subprocess, sys, threading, time
 from processes import Processes
 
-program, peers, work_dir = sys.argv[1:]
+program, peers, work_dir, grace_seconds = sys.argv[1:]
 processes = Processes(work_dir)
 members = [
     processes.start(i, [program, me, peers, f"{work_dir}/data{i}/node"], text=True, bufsize=1,
@@ -41,23 +41,25 @@ def write_until_done():
             failed += 1
         time.sleep(0.01)
 
-def wait_for(condition, seconds):
-    deadline = time.monotonic() + seconds
-    while not (result := condition()) and time.monotonic() < deadline:
+def seconds_until(condition, bound, description):
+    start = time.monotonic()
+    while not condition():
+        assert time.monotonic() - start < bound + int(grace_seconds), f"timed out waiting until {description}"
         time.sleep(0.01)
-    return result
+    return round(time.monotonic() - start, 1)
 
 [request(member, "list") for member in range(3)]
 assert [request(2, f"create {group}") for group in ["small", "large"]] == ["done"] * 2
 writer = threading.Thread(target=write_until_done, daemon=True)
 writer.start()
-assert wait_for(lambda: acked > 0, 30), "the small group has no leader"
+print("first_write_seconds", seconds_until(lambda: acked > 0, 30, "the small group has a leader"), sep="=")
 is_full = lambda: not write_mib("large") and time.monotonic() - last_ack > 10
-assert wait_for(is_full, 300), "the disks did not fill up"
+print("fill_seconds", seconds_until(is_full, 300, "the disks are full"), sep="=")
 start = time.monotonic()
 assert request(2, "destroy large") == "done"
-print(f"elapsed={last_ack - start:.1f}" if wait_for(lambda: last_ack > start, 30) else "elapsed=999")
-print(f"written_mib={sum(1 for _ in range(100) if last_ack > start and write_mib('small'))}")
+seconds_until(lambda: last_ack > start, 15, "writes resume")
+print(f"resume_seconds={last_ack - start:.1f}")
+print(f"written_mib={sum(1 for _ in range(100) if write_mib('small'))}")
 is_done = True
 writer.join()
 value = request(2, "small/count 0").removeprefix("small/count has ")
@@ -69,9 +71,11 @@ PYTHON
 begin_case "destroy the large group"
 set_up_shared_host
 for i in 1 2 3; do mount_disk "$i" 330M; done
-results=$(drive_members) || abort "cannot fill the disks and destroy the group"
+results=$(drive_members) || fail "cannot fill the disks, destroy the group and write again"
 eval "$results"
-check "writes resume within 15 s: $elapsed s" "$elapsed <= 15"
+check_bound "the first write is acknowledged within 30 s: $first_write_seconds s" "$first_write_seconds <= 30"
+check_bound "the disks fill up within 300 s: $fill_seconds s" "$fill_seconds <= 300"
+check_bound "writes resume within 15 s: $resume_seconds s" "$resume_seconds <= 15"
 check "100 MiB more are acknowledged: $written_mib" "$written_mib == 100"
 check "no process exits: $running of 3 are running" "$running == 3"
 log "  counter $value; $acked acknowledged, $failed rejected or unknown"

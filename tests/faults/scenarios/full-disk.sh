@@ -15,15 +15,21 @@ require fallocate util-linux # the command, and the package that provides it
 # Increments the counter, with a timeout of 1000 ms. Succeeds if the write is acknowledged.
 write_once() { add "$peers" 1000; }
 
+load_is_not_acknowledged() {
+  run_load 64 4
+  log_load_results
+  [ "$(load_field acked)" = 0 ]
+}
+load_moves_leadership() { # OLD_LEADER
+  run_load 64 15 # usually long enough to fill the current segment
+  log_load_results
+  has_leader_other_than "$1"
+}
+
 fill_all_disks() {
   for i in 1 2 3; do fallocate -l 84M "$work_dir/data$i/ballast" || abort "cannot create the ballast file"; done
-  for _ in $(seq 20); do
-    run_load 64 4 # 64 clients for 4 s
-    log_load_results
-    [ "$(load_field acked)" = 0 ] && break
-  done
+  check_within 90 "the disks fill up" load_is_not_acknowledged || fail_with_logs
   log "  free: $(df -h --output=avail "$work_dir"/data? | grep -v Avail | xargs)"
-  [ "$(load_field acked)" = 0 ] || abort "the disks did not fill up"
   # Leadership may or may not have moved: the leader transfers it only if its own disk fills up
   # first. `check_cause` verifies the cause that `jraft-admin why` reports for the group `counter`.
   if [ "$(count_step_downs)" = 0 ]; then
@@ -32,27 +38,18 @@ fill_all_disks() {
     check_cause counter disk_full $([ "$groups" = 1 ] || echo none) # perhaps only other groups moved
   fi
   rm "$work_dir"/data?/ballast
-  start=$EPOCHREALTIME elapsed=never
-  retry_for 10 write_once && elapsed=$(seconds_since "$start")
-  log "  space freed; time to an acknowledged write: $elapsed s"
-  check "writes resume within 10 s after space is freed" "\"$elapsed\" != \"never\""
+  check_within 10 "after space is freed, writes resume" write_once
 }
 fill_leader_disk() {
-  local victim catch_up_time=never free_kib
-  victim=$(leader) free_kib=$(df --output=avail -BK "$work_dir/data$(leader)" | grep -o '[0-9]*')
+  local victim free_kib
+  victim=$(leader)
+  free_kib=$(df --output=avail -BK "$work_dir/data$victim" | grep -o '[0-9]*')
   fallocate -l "$((free_kib - 1024))K" "$work_dir/data$victim/ballast" || abort "cannot create the ballast file" # leaves 1 MiB, less than one segment
-  run_load 64 15 # 64 clients for 15 s, long enough to fill the current segment
-  log_load_results
-  start=$EPOCHREALTIME elapsed=never
-  retry_for 10 write_once && elapsed=$(seconds_since "$start")
-  log "  old leader: member $victim; new leader: member $(leader); time to an acknowledged write: $elapsed s"
-  check "writes resume within 10 s while one disk is full" "\"$elapsed\" != \"never\""
+  check_within 25 "member $victim loses the leadership" load_moves_leadership "$victim"
+  check_within 10 "while one disk is full, writes resume" write_once
   check_cause counter disk_full
   rm "$work_dir/data$victim/ballast"
-  start=$EPOCHREALTIME
-  retry_for 15 has_caught_up_to "$victim" "$(acked_sums)" && catch_up_time=$(seconds_since "$start")
-  log "  space freed; catch-up time: $catch_up_time s"
-  check "the old leader catches up within 15 s after space is freed" "\"$catch_up_time\" != \"never\""
+  check_within 15 "after space is freed, the old leader catches up" has_caught_up_to "$victim" "$(acked_sums)"
 }
 
 [ $# -gt 0 ] || set -- all leader

@@ -4,8 +4,8 @@
 #
 # Keeps 1,024 proposals of 1 KiB in flight for 30 s. At best, 1,024 proposals commit per round
 # trip. The test passes if it reaches 88% of that rate (3,600 per second at 250 ms) and no leader
-# steps down. The delay is emulated in user space, so a busy machine can increase it. If a round
-# trip takes 100 ms longer than at the start, the result is "not tested".
+# steps down. The delay is emulated in user space, so a busy machine can increase it. The rate is
+# meaningful only if no round trip takes 100 ms longer than at the start, which is checked too.
 
 require ping iputils-ping
 
@@ -24,6 +24,7 @@ rate=$(calc "($(applied) - $initial_applied_count) / ($EPOCHREALTIME - $start)")
 wait "$ping_pid"
 max_round_trip=$(awk -F/ '/^rtt/ {print $6}' "$work_dir/ping.out")
 log "  $rate committed/s at a round-trip time of $round_trip ms (maximum $max_round_trip); $step_downs leaders stepped down"
-[ "${max_round_trip%.*}" -lt $((${round_trip%.*} + 100)) ] || abort "this machine is too busy to emulate the delay"
-check "at least $min_rate committed/s" "$rate >= $min_rate"
-check "no leader steps down" "$step_downs == 0"
+check "entries are committed" "$rate > 0"
+check_bound "the emulated delay grows by less than 100 ms" "int($max_round_trip) < int($round_trip) + 100"
+check_bound "at least $min_rate committed/s" "$rate >= $min_rate"
+check_bound "no leader steps down" "$step_downs == 0"

@@ -14,12 +14,12 @@
 # - all (frozen for 2 s): no leader steps down, and no write is lost or applied twice.
 
 hung_disk() { # leader | follower | all
-  local i victims victim old_leader freeze_time start_time elapsed=never step_downs stall baseline
+  local i victims victim old_leader freeze_time start_time step_downs stall baseline
   begin_case "$1"
   set_up_shared_host
   for i in 1 2 3; do mount_disk "$i" 12G; done
   start_bench --warmup 1 --seconds 20 --inflight 256 --payload 4096
-  retry_for 10 has_applied_as_leader "$(leader)" || abort "nothing was committed before the fault"
+  check_within 10 "the leader commits" leader_has_committed || fail_with_logs
   start_time=$(date +%T.%3N)
   sleep 3
   old_leader=$(leader) baseline=$(longest_stall "$start_time")
@@ -30,23 +30,20 @@ hung_disk() { # leader | follower | all
   if [ "$1" = all ]; then
     sleep 2
   else
-    [ "$1" = leader ] && retry_for 15 new_leader_has_committed "$old_leader" && elapsed=$(seconds_since "$freeze_time")
-    sleep "$(calc "15 > $(seconds_since "$freeze_time") ? 15 - $(seconds_since "$freeze_time") : 0" 1)"
+    [ "$1" != leader ] || check_since "$freeze_time" 5 "another member commits" new_leader_has_committed "$old_leader"
+    sleep_until "$freeze_time" 15
   fi
   step_downs=$(count_step_downs) stall=$(longest_stall "$start_time")
   for victim in $victims; do thaw "$victim"; done
-  [ "$1" = leader ] && log "  failover time: $elapsed s"
   log "  longest pause in commits: $stall s ($baseline s before the fault); $step_downs leaders stepped down"
-  case $1 in
-    leader) check "another member commits within 5 s" "\"$elapsed\" != \"never\" && $elapsed + 0 <= 5" ;;
-    follower) check "every pause in commits is shorter than 1 s" "$stall < 1" ;;&
-    follower | all) check "no leader steps down" "$step_downs == 0" ;;
-  esac
+  [ "$1" != follower ] || check_bound "every pause in commits is shorter than 1 s" "$stall < 1"
+  [ "$1" = leader ] || check_bound "no leader steps down" "$step_downs == 0"
   # `bench` is the name of the Raft group.
   case $1 in leader) check_cause bench disk_hung ;; *) check_cause bench none ;; esac
   check_same_entries
 }
-new_leader_has_committed() { local new_leader; new_leader=$(leader) && [ "$new_leader" != "$1" ] && has_applied_as_leader "$new_leader"; }
+leader_has_committed() { has_applied_as_leader "$(leader)"; }
+new_leader_has_committed() { has_leader_other_than "$1" && leader_has_committed; } # OLD_LEADER
 
 hung_disk_of_many_groups() { # leader | all
   local i frozen
@@ -56,7 +53,7 @@ hung_disk_of_many_groups() { # leader | all
   case $1 in
     leader)
       run_failover disk_hung
-      check "no leader on another disk steps down" "$(count_step_downs) == $(count_step_downs "$frozen")"
+      check_bound "no leader on another disk steps down" "$(count_step_downs) == $(count_step_downs "$frozen")"
       ;;
     all)
       start_counter
@@ -67,7 +64,7 @@ hung_disk_of_many_groups() { # leader | all
       for i in 1 2 3; do thaw "$i"; done
       check_within 5 "every group acknowledges a write" add "$peers" 1000
       stop_load
-      check "no leader steps down" "$(count_step_downs) == 0"
+      check_bound "no leader steps down" "$(count_step_downs) == 0"
       check_counter
       ;;
     *) abort "with --groups, the cases are leader and all" ;;

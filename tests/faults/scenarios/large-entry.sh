@@ -16,5 +16,6 @@ capacity=$(calc "40 * $(bits_per_second "$rate") / 8 / 2 / $bytes" 1) # with one
 committed=$(applied) # the highest number of entries that any member has applied
 step_downs=$(count_step_downs)
 log "  $committed entries committed in 40 s (link capacity: $capacity); $step_downs leaders stepped down"
-check "throughput reaches 80% of the link's capacity" "$committed > 0 && $committed >= int(0.8 * $capacity)"
-check "no leader steps down" "$step_downs == 0"
+check "entries are committed" "$committed > 0"
+check_bound "throughput reaches 80% of the link's capacity" "$committed >= int(0.8 * $capacity)"
+check_bound "no leader steps down" "$step_downs == 0"

@@ -30,7 +30,7 @@ client_command=("$programs/counter-client" --groups "$groups" --outcomes "$work_
 [ "$groups" = 1 ] || options+=(--groups "$groups")
 for i in $(seq 5 | shuf); do start_member "$i" "908$i"; sleep 0.5; done
 sleep 3
-check "there is no leader before init" "$(leader >/dev/null; echo $?) != 0"
+check "there is no leader before init" "$(has_leader; echo $?) != 0"
 init
 check "init succeeds" "$? == 0"
 check_within 30 "the other two have joined" has_five_healthy_voters
@@ -49,8 +49,7 @@ cp -r "$work_dir/data2" "$work_dir/data6"
 kill -CONT "${pid[2]}"
 check_within 30 "the group is healthy after the copy" has_five_healthy_voters
 start_member 6 9086
-retry_for 10 grep -q "copy of the data directory" "$work_dir/6.err"
-check "a copy of a running member exits" "$? == 0"
+check_within 10 "a copy of a running member exits" grep -qs "copy of the data directory" "$work_dir/6.err"
 kill_member 6 2>/dev/null
 
 for i in 1 2 3 4 5; do

@@ -19,7 +19,8 @@ set_up_shared_host
 start_counter --set log_retention_bytes=0
 start_load 256
 sleep 3
-victim=$(leader) others=$(peers_except "$(leader)")
+victim=$(leader)
+others=$(peers_except "$victim")
 kill_member "$victim"
 rm -rf "$work_dir/data$victim"
 check_within 10 "every group acknowledges a write" add "$others" 2000
@@ -28,7 +29,7 @@ for i in 1 2 3; do
   # The exit status is 1, because one process is down.
   admin_all "$others" snapshot "${host[$i]}" >"$work_dir/admin.out" 2>&1
   grep -q "^saved a snapshot of $groups group" "$work_dir/admin.out" ||
-    abort "cannot take snapshots: $(head -2 "$work_dir/admin.out")"
+    fail "cannot take snapshots: $(head -2 "$work_dir/admin.out")"
 done
 
 step_downs=$(count_step_downs)
@@ -36,7 +37,7 @@ start_server "$victim"
 check_within 120 "all members are healthy" is_healthy "$peers"
 check "a snapshot is installed for each group: $(count_snapshots "$victim")" "$(count_snapshots "$victim") == $groups"
 step_downs=$(($(count_step_downs) - step_downs))
-check "no leader steps down during the repair: $step_downs" "$step_downs == 0"
+check_bound "no leader steps down during the repair: $step_downs" "$step_downs == 0"
 for i in 1 2 3; do
   check "member $i uses at most $max_mib MiB: $(peak_mib "$i") MiB" "$(peak_mib "$i") + 0 <= $max_mib"
 done

@@ -34,20 +34,11 @@ restart_at() { # MEMBER ADDRESS: restarts the member at a new IP address
   for name in "$client_ns" "${ns[@]}"; do in_namespace "$name" ip neigh flush all; done
   start_server "$1"
 }
-check_write() { # PEERS: checks that one of these peers acknowledges a write within 5 s
-  local start=$EPOCHREALTIME elapsed=never
-  local timeout_ms=500
-  # Try for up to 10 s to increment the counter (`add`).
-  retry_for 10 add "$1" "$timeout_ms" && elapsed=$(seconds_since "$start")
-  log "  time to an acknowledged write: $elapsed s"
-  check "a write is acknowledged within 5 s" "\"$elapsed\" != \"never\" && $elapsed + 0 <= 5"
-}
-check_catch_up() { # MEMBER: checks that it catches up within 15 s
-  local start=$EPOCHREALTIME elapsed=never target
-  target=$(client "$peers" get) # the current value of the counter
-  retry_for 15 has_caught_up_to "$1" "${target:-1}" && elapsed=$(seconds_since "$start")
-  log "  catch-up time of member $1 at ${address[$1]}: $elapsed s"
-  check "member $1 catches up within 15 s" "\"$elapsed\" != \"never\""
+check_write() { check_within 5 "a write is acknowledged" add "$1" 500; } # PEERS
+check_catch_up() { # MEMBER
+  local target
+  target=$(read_counter "$peers")
+  check_within 15 "member $1 at ${address[$1]} catches up" has_caught_up_to "$1" "${target:-1}"
 }
 
 begin_case "new addresses"

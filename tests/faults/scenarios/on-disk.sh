@@ -22,7 +22,11 @@ count_lines() { cat "$work_dir"/?.err | grep -ciE "$1"; } # PATTERN: counts the 
 random_pause() { sleep "0.$((RANDOM % 10))$((RANDOM % 10))"; }
 restart() { local i; for i in "$@"; do start_server "$i" $( ((RANDOM % 2)) && echo --set snapshot_interval_secs=3600); done; } # MEMBER...
 stop_all() { kill -TERM "${pid[@]}"; wait "${pid[@]}"; }
-wait_until_healthy() { retry_for 20 is_healthy "$peers" || { check "all members are healthy: $(cat "$work_dir/status.out")" 0; return 1; }; }
+check_healthy() { # OCCASION
+  check_within 20 "$1, all members are healthy" is_healthy "$peers" && return
+  log "  $(cat "$work_dir/status.out")"
+  return 1
+}
 
 check_writes() {
   local acked
@@ -42,14 +46,13 @@ case_kill() {
   local kills=0 victims i
   while [ "$kills" -lt 100 ]; do
     random_pause
-    case $((RANDOM % 5)) in 0) victims=(1 2 3) ;; 1 | 2) victims=("$(leader || echo 1)") ;; *) victims=($((1 + RANDOM % 3))) ;; esac
+    case $((RANDOM % 5)) in 0) victims=(1 2 3) ;; 1 | 2) victims=("$(current_leader || echo 1)") ;; *) victims=($((1 + RANDOM % 3))) ;; esac
     for i in "${victims[@]}"; do kill -KILL "${pid[$i]}"; done
     for i in "${victims[@]}"; do wait "${pid[$i]}"; done 2>/dev/null
     ((RANDOM % 4)) || random_pause
     restart "${victims[@]}"
     kills=$((kills + ${#victims[@]}))
-    wait_until_healthy || break
-    ((kills % 10 >= ${#victims[@]})) || log "  $kills kills"
+    check_healthy "after $kills kills" || break
   done 2> >(grep -v Killed >&2)
   check_no_data_loss
   check_writes
@@ -91,9 +94,10 @@ case_lost() {
   stop_all
   for i in 1 2 3; do mv "$work_dir/data$i"/{node/database,aside}; done
   restart 1 2 3
+  check_within 2 "without databases, \`status\` names the cause for each member" reports_lost_databases
   sleep 2
   reports_lost_databases
-  check "without databases, \`status\` names the cause for each member" "$? == 0"
+  check "no member continues without its database" "$? == 0"
   stop_all
   for i in 1 2 3; do rm -r "$work_dir/data$i/node/database"; mv "$work_dir/data$i"/{aside,node/database}; done
   restart 1 2 3
@@ -122,7 +126,7 @@ case_backup() {
   check "the restored database has the rows of the backup, at least 22 bytes for each addition" \
     "$? == 0 && $restored * 22 <= $(stat -c %s "$work_dir/backup/database")"
   add "$peers" 10000
-  wait_until_healthy
+  check_healthy "after the restore"
   stop_all
   start_server 1 --recover-from "$work_dir/backup"
   wait "${pid[1]}"
@@ -134,14 +138,14 @@ case_backup() {
 }
 fill_disk() { cat /dev/zero >>"$work_dir/data$1/other" 2>/dev/null; } # MEMBER
 rejects_writes() { ! add "$peers" 2000 && grep -q ENOSPC "$work_dir/client.err"; }
+counter_exceeds() { [ "$(read_counter "$1")" -gt "$2" ]; } # PEERS VALUE
 case_full-disk() {
   local before i
   # The later rounds take the space that the member has released.
   for i in 1 2 3; do fill_disk 1; sleep 3; done
   check "the member reports the full disk" "$(count_lines min_free_disk_bytes) > 0"
-  before=$(client "$(peers_except 1)" get)
-  sleep 2
-  check "the group continues" "$(client "$(peers_except 1)" get) > $before"
+  before=$(read_counter "$(peers_except 1)")
+  check_within 2 "the group continues" counter_exceeds "$(peers_except 1)" "$before"
   rm "$work_dir/data1/other"
   check_within 40 "without a restart, all members are healthy" is_healthy "$peers"
   check_writes

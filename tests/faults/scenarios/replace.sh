@@ -11,14 +11,15 @@ set_up_shared_host
 start_counter
 start_load "$((groups < 256 ? groups : 256))"
 sleep 2
-victim=$(leader) others=$(peers_except "$(leader)")
+victim=$(leader)
+others=$(peers_except "$victim")
 kill_member "$victim"
 check_within 10 "every group acknowledges a write" add "$others" 2000
 
 # With `-` as its initial members, a process waits until it is added.
 ns[4]=$client_ns host[4]=127.0.0.1:9084
 peers=- start_server 4
-retry_for 20 grep -q ^ready "$work_dir/4.out" || abort "the new process did not start: $(tail -1 "$work_dir/4.err")"
+check_within 20 "the new process starts" grep -qs ^ready "$work_dir/4.out" || fail_with_logs
 start=$EPOCHREALTIME
 admin_all "$others" replace "${host[$victim]}" "${host[4]}" >"$work_dir/admin.out" 2>&1
 status=$?

@@ -24,9 +24,10 @@ slow_link() { # RATE IN_FLIGHT PAYLOAD
   step_downs=$(count_step_downs)
   capacity=$(calc "$(bits_per_second "$1") / 8 / 2 / ($3 + $ENTRY_OVERHEAD)" 1)
   log "  $rate committed/s (link capacity: $capacity); $step_downs leaders stepped down"
-  check "no leader steps down" "$step_downs == 0"
+  check_bound "no leader steps down" "$step_downs == 0"
   check_cause bench none # `jraft-admin why` must report no leader change in the group "bench"
-  check "throughput reaches 90% of the link's capacity" "$rate >= 0.9 * $capacity"
+  check "entries are committed" "$rate > 0"
+  check_bound "throughput reaches 90% of the link's capacity" "$rate >= 0.9 * $capacity"
 }
 ENTRY_OVERHEAD=24 # protocol overhead per entry, in bytes
 

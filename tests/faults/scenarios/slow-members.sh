@@ -21,13 +21,13 @@ slow_members() { # FAULT MS [OPTION...]
   sleep 15
   stop_load
   check "writes are acknowledged, and none fails" "$(load_field acked) > 0 && $(load_field unknown) + $(load_field failed) == 0"
-  check "no leader steps down" "$(count_step_downs) == 0"
+  check_bound "no leader steps down" "$(count_step_downs) == 0"
 
   victim=$(leader) first_term=$(highest_term)
   kill_member "$victim"
   check_within 60 "another member acknowledges a write" add "$(peers_except "$victim")" 60000
   new_terms=$(($(highest_term) - first_term))
-  check "at most four new terms: $new_terms" "$new_terms <= 4"
+  check_bound "at most four new terms: $new_terms" "$new_terms <= 4"
 
   [ "${#tracer_pids[@]}" = 0 ] || kill "${tracer_pids[@]}" 2>/dev/null
   check_counter
