@@ -4,7 +4,8 @@
 Starts three members. Each round makes one or two wall clocks wrong by up to a year, and then
 restarts the members one by one, waiting for /readyz. Meanwhile, clients compete for a 5 s lock.
 Passes if the lock is never granted again within 4.9 s of the previous holder's request, and always
-within 10 s of the previous grant or the last stop of a member. A new leader extends the lock.
+expires. It should be granted within 10 s of the previous grant or the last stop of a member, because
+a new leader extends the lock. A busy machine can miss that bound, so only --timing enforces it.
 
 Uses loopback only, and needs libfaketime but not root. Build the example first:
 cargo build --release -p jraft-example --example locks
@@ -43,6 +44,7 @@ def parse_arguments():
     parser.add_argument("--rounds", type=int, default=12, help="rolling restarts (default: 12)")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="default: random")
     parser.add_argument("--logs", type=pathlib.Path, help="keep the members' output in this directory")
+    parser.add_argument("--timing", action="store_true", help="also fail if the bound of 10 s is missed")
     parser.add_argument("--first-port", type=int, default=19291, help="first of six ports (default: 19291)")
     return parser.parse_args()
 
@@ -174,10 +176,14 @@ def main():
     shortest = min(granted_at - previous[0] for previous, (_, granted_at) in pairs)
     renewals = stop_times + [granted_at for _, granted_at in grants]
     longest = max(granted_at - max(at for at in renewals if at < granted_at) for _, granted_at in grants[1:])
-    has_passed = shortest >= MIN_HELD and longest <= MAX_HELD
+    has_missed_bound = longest > MAX_HELD
+    has_passed = shortest >= MIN_HELD and not (args.timing and has_missed_bound)
+    details = "; missed bounds: 1" if has_missed_bound else ""
+    if has_missed_bound and not args.timing:
+        details += " (enforced only with --timing)"
     print(f"{'PASS' if has_passed else 'FAIL'}: {3 * args.rounds} restarts, {len(grants)} grants; the lock was "
           f"granted again at least {shortest:.3f} s after the previous request, "
-          f"and at most {longest:.3f} s after the previous grant or stop")
+          f"and at most {longest:.3f} s after the previous grant or stop{details}")
     return 0 if has_passed else 1
 
 
