@@ -1,11 +1,16 @@
 #!/bin/bash
 # Tests interoperability with SOFAJRaft: runs mixed groups of Java and Rust processes under load.
 #
-#   tests/interop/run.sh [VERSION ...]     SOFAJRaft versions; default: 1.4.1 1.3.14
+#   tests/interop/run.sh [OPTIONS] VERSION PART   run one part with that version of SOFAJRaft
+#   tests/interop/run.sh --list                   print the arguments of each job, one job per line
 #
-# The six parts below run for each version. Those from `group` to `transfers` run twice on a group
-# of three processes, once with a Java majority and once with a Rust majority. All parts but
-# the first end by checking that all three processes have the same digest of the applied entries.
+#   --programs DIR   test the binaries in DIR, instead of building them
+#   --timing         also fail if a bound on a duration or on retries is missed; use this on an idle
+#                    machine
+#
+# There are six parts. Those from `group` to `transfers` run twice on a group of three processes,
+# once with a Java majority and once with a Rust majority. All parts but the first end by checking
+# that all three processes have the same digest of the applied entries.
 #   commands    Java's CliService adds, removes and changes voters and learners of a Rust group.
 #   clients     jraft-admin changes the members of a group with a Java leader, and explains its
 #               failure if it uses the wrong protocol. Over gRPC, all processes also send each other
@@ -20,8 +25,9 @@
 #               The groups of a Rust process share their connections. Over bolt, the Java process
 #               closes these one at a time under load, and all groups must continue on all processes.
 #
-# Takes about ten minutes per version. If a group fails, its directory is kept, with the output
-# of each process and the Java stack traces. Exit status: 0 passed, 1 failed, 2 not tested.
+# `.ci/run interop` runs all jobs, which takes about ten minutes per version. If a group fails, its
+# directory is kept, with the output of each process and the Java stack traces.
+# Exit status: 0 passed, 1 failed, 2 not tested.
 #
 # Requires Rust, a JDK (11 or newer) and Maven, which downloads SOFAJRaft.
 # Environment:
@@ -31,7 +37,6 @@
 #   PAYLOAD (16)          bytes per proposal
 #   STATE_MIB (32)        snapshot size
 #   TRANSFERS (8)         number of leadership transfers per group
-#   ONLY                  run only the named part
 #   GRPC                  1: use gRPC instead of bolt
 #   PUBLISHED             1: do not work around the second SOFAJRaft bug below in any part
 #   TLS                   1: use mutual TLS on all connections; requires OpenSSL 3
@@ -49,11 +54,10 @@
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh
-case ${1:-} in
-  -h | --help) print_help tests/interop/run.sh; exit ;;
-  -*) echo "unknown option: $1; see --help" >&2; exit 2 ;;
-esac
+. tests/support/checks.sh
 
+versions=(1.4.1 1.3.14)
+parts=(commands clients group snapshots transfers shared)
 ports=(19081 19082 19083)
 peers=$(printf ',127.0.0.1:%s' "${ports[@]}"); peers=${peers:1}
 # Each part sets `kinds`, the implementation (java or rust) of each process, and `data`, the group's
@@ -63,12 +67,18 @@ data="" key_dir=""
 # The group that the helpers refer to, and the number of groups in each process.
 group=interop group_count=1
 
-fail() {
+fail() { # REASON: fails the job at once
+  check "$*" 0
+  end_failed_job
+}
+end_failed_job() {
   java_is_hung && log "a Java process is hung by a SOFAJRaft bug (see --help)"
   stop_all KILL
-  log "FAILED: $*; see $data"
-  exit 1
+  log "the logs are in $data"
+  exit_with_result "$job"
 }
+require_within() { check_within "$@" || end_failed_job; } # SECONDS DESCRIPTION COMMAND...
+wait_for() { require_within 40 "$@"; } # DESCRIPTION COMMAND...: the bound outlasts SOFAJRaft's hang
 java_is_hung() { # saves the Java stack traces; succeeds if one shows the bug described in --help
   local i
   for i in "${!pid[@]}"; do
@@ -102,7 +112,7 @@ kill_member() { # INDEX DESCRIPTION
   log "  killing ${kinds[$1]} process $(($1 + 1)), $2"
   kill -KILL "${pid[$1]}"
   wait "${pid[$1]}" 2>/dev/null
-  killed_mask=$((killed_mask | 1 << $1)) kills=$((kills + 1))
+  killed_mask=$((killed_mask | 1 << $1))
 }
 
 log_failover_time() { # EPOCH_MS: prints how long after that time a Rust process became leader
@@ -112,33 +122,39 @@ log_failover_time() { # EPOCH_MS: prints how long after that time a Rust process
 }
 
 admin() { "$programs/jraft-admin" "$peers" --group "$group" "${certificates[@]}" "${protocol_args[@]}" "$@"; } # COMMAND...
-leader() { # prints the index of the leader, once that process has confirmed its role
-  local address i start=$SECONDS
-  while [ $((SECONDS - start)) -lt 40 ]; do
-    address=$(admin leader 2>/dev/null) && for i in 0 1 2; do
-      [ "$address" = "127.0.0.1:${ports[$i]}" ] && { echo "$i"; return; }
-    done
-    sleep 0.1
+find_leader() { wait_for "group $group has a leader" query_leader; } # sets `leader`
+query_leader() { # sets `leader` to the index of the process that confirms this role
+  local address
+  address=$(admin leader 2>/dev/null) || return
+  for leader in 0 1 2; do
+    [ "$address" != "127.0.0.1:${ports[$leader]}" ] || return 0
   done
   return 1
 }
+is_leader() { query_leader && [ "$leader" = "$1" ]; } # INDEX
 
+# A transfer fails if its target does not win within an election timeout, so a busy machine can make
+# retries necessary.
 transfer_to() { # INDEX: transfers leadership to that process
-  local error attempts=3 start=$SECONDS
-  while ! error=$(admin transfer "127.0.0.1:${ports[$1]}" 2>&1); do
-    # A transfer that the leader has accepted must succeed without a retry.
-    [[ $error == *"the transfer started"* ]] && break
-    if java_is_hung; then
-      log "  a Java process is hung by a SOFAJRaft bug (see --help); waiting for it"
-    elif [[ $error != *ECATCHUP* ]]; then # a JVM that has just started lags behind the load
-      attempts=$((attempts - 1))
-    fi
-    [ "$attempts" -gt 0 ] && [ $((SECONDS - start)) -lt 100 ] || fail "leadership transfer failed: $error"
-    log "  leadership transfer failed, retrying: $error"
-    sleep 1
-  done
-  for _ in $(seq 1 20); do [ "$(leader)" = "$1" ] && return; sleep 0.1; done
-  fail "${kinds[$1]} process $(($1 + 1)) is not the leader after the transfer"
+  local rejections=0 timeouts=0
+  require_within 100 "${kinds[$1]} process $(($1 + 1)) takes over the leadership" try_transfer_to "$1"
+  check_bound "fewer than 3 transfers are rejected, and none times out: $rejections and $timeouts" \
+    "$rejections < 3 && $timeouts == 0"
+}
+try_transfer_to() { # INDEX: on failure, adds to `rejections` or `timeouts`
+  local error
+  if error=$(admin transfer "127.0.0.1:${ports[$1]}" 2>&1) || [[ $error == *"the transfer started"* ]]; then
+    find_leader
+    retry_for 2 is_leader "$1" && return
+    timeouts=$((timeouts + 1))
+  elif java_is_hung; then
+    log "  a Java process is hung by a SOFAJRaft bug (see --help); waiting for it"
+  elif [[ $error != *ECATCHUP* ]]; then # a JVM that has just started lags behind the load
+    rejections=$((rejections + 1))
+  fi
+  log "  leadership transfer failed, retrying: $error"
+  sleep 1
+  return 1
 }
 test_group() { # KIND KIND KIND: kills and restarts processes, then compares their digests
   kinds=("$@") data=$(new_dir group) pid=() killed_mask=0 seconds=${LOAD_SECONDS:-6} extra_args=()
@@ -148,11 +164,12 @@ test_group() { # KIND KIND KIND: kills and restarts processes, then compares the
   while [ "$killed_mask" != 7 ] || [[ $leader_kinds != *java* ]] || [[ $leader_kinds != *rust* ]] || [ "$rounds" -lt "$min_rounds" ]; do
     [ $((rounds += 1)) -le $((min_rounds + 10)) ] || fail "leaders after $rounds rounds were only: $leader_kinds"
     for i in 0 1 2; do kill -0 "${pid[$i]}" 2>/dev/null || start "$i"; done # a process exits by itself after about two minutes
-    i=$(leader) || fail "no leader within 40 s"
+    find_leader
+    i=$leader
     if [ "$rounds" -gt "$min_rounds" ] && [[ $leader_kinds${kinds[$i]} != *java* ]]; then
       # Rust nodes campaign sooner, so a single Java process rarely wins an election.
       for other in 0 1 2; do [ "${kinds[$other]}" = java ] && break; done
-      wait_for "the Java process does not catch up" is_caught_up "$other" "$i"
+      wait_for "the Java process catches up" is_caught_up "$other" "$i"
       transfer_to "$other"
       i=$other
     fi
@@ -169,7 +186,8 @@ test_group() { # KIND KIND KIND: kills and restarts processes, then compares the
     kill_member "$i" "the leader"
     sleep 1; log_failover_time "$kill_time"; start "$i"
   done
-  i=$(leader) || fail "no leader within 40 s at the end"
+  find_leader
+  i=$leader
   log "  ${kinds[$i]} process $((i + 1)) is the final leader; waiting for its load to finish"
   wait_for_convergence
   stop_all TERM
@@ -179,36 +197,31 @@ test_group() { # KIND KIND KIND: kills and restarts processes, then compares the
 test_snapshots() { # KIND KIND KIND: the third process needs entries that the others have compacted
   kinds=("$@") data=$(new_dir snapshots) pid=() killed_mask=0 seconds=45
   extra_args=(--snapshot-secs 5 --state-mib "${STATE_MIB:-32}")
-  local i applied_at_kill snapshot_index=0
+  local i applied_at_kill snapshot_index
   log "SOFAJRaft $version: a ${kinds[2]} follower installs the snapshot of a ${kinds[0]} leader"
   for i in 0 1 2; do start "$i"; done
-  leader >/dev/null || fail "no leader within 40 s"
-  for _ in $(seq 1 60); do
-    sleep 0.5
-    applied_at_kill=$(applied 2)
-    [ "${applied_at_kill:-0}" -gt 0 ] && break
-  done
+  find_leader
+  require_within 30 "the follower applies entries" has_applied 2 1
+  applied_at_kill=$(applied 2)
   kill_member 2 "which stays down for 20 s"
   # If the killed process was the leader, two SOFAJRaft members may take many seconds to elect a new
   # one, and one of them may then hang (see --help). They compact nothing until they commit again,
   # so start the 20 s only once they have applied more than the killed process can have stored.
-  i=$(leader) || fail "no leader within 40 s"
-  wait_for "the other two processes commit nothing" has_applied "$i" $(($(applied "$i") + 5000))
+  find_leader
+  i=$leader
+  wait_for "the other two processes commit" has_applied "$i" $(($(applied "$i") + 5000))
   sleep 20
-  i=$(leader) || fail "no leader within 40 s"
+  find_leader
+  i=$leader
   log "  applied entries: $applied_at_kill on the follower, $(applied "$i") on the leader, ${kinds[$i]} process $((i + 1))"
   start 2
-  for _ in $(seq 1 60); do
-    sleep 0.5
-    snapshot_index=$(last_snapshot 2)
-    [ "$snapshot_index" -gt "$applied_at_kill" ] && break
-  done
-  [ "$snapshot_index" -gt "$applied_at_kill" ] || fail "no snapshot was installed within 30 s"
+  require_within 30 "the follower installs a snapshot" has_snapshot_after 2 "$applied_at_kill"
+  snapshot_index=$(last_snapshot 2)
   log "  installed a snapshot with $snapshot_index entries (leader: $(applied "$i")); waiting for the load to finish"
   wait_for_convergence
   # One snapshot must suffice, except under a Java leader, which may compact entries that its
   # follower still needs.
-  [ "${kinds[$i]}" = java ] || [ "$(last_snapshot 2)" = "$snapshot_index" ] || fail "the follower needed more than one snapshot"
+  [ "${kinds[$i]}" = java ] || check_bound "the follower needs only one snapshot" "$(last_snapshot 2) == $snapshot_index"
   stop_all TERM
   compare_digests
 }
@@ -218,7 +231,8 @@ test_transfers() { # KIND KIND KIND: transfers leadership between the implementa
   log "SOFAJRaft $version: leadership transfers in a group of ${kinds[*]}"
   for i in 0 1 2; do start "$i"; done
   for _ in $(seq 1 "${TRANSFERS:-8}"); do
-    i=$(leader) || fail "no leader within 40 s"
+    find_leader
+    i=$leader
     for successor in 2 1 0; do [ "${kinds[$successor]}" != "${kinds[$i]}" ] && break; done
     check_reads "${kinds[$i]}"
     transfer_to "$successor"
@@ -236,11 +250,13 @@ test_shared() { # several groups share the connections to one Java process
   local group group_count=9 names=(interop interop-{1..8}) i
   log "SOFAJRaft $version: $group_count groups in processes of ${kinds[*]}"
   for i in 0 1 2; do start "$i"; done
-  wait_for "the Java process does not apply entries in all groups" has_applied 2 "$(printf '1\n%.0s' "${names[@]}")"
+  wait_for "the Java process applies entries in all groups" has_applied 2 "$(printf '1\n%.0s' "${names[@]}")"
   for i in "${!names[@]}"; do group=${names[$i]}; transfer_to $((i % 3)); done
   [ "$protocol" = grpc ] || close_connections
-  log "  leaders:" $(for group in "${names[@]}"; do i=$(leader) && echo "${kinds[$i]}"; done)
-  for group in "${names[@]}"; do check_reads mixed; done
+  for group in "${names[@]}"; do
+    find_leader
+    check_reads "${kinds[$leader]}"
+  done
   stop_load "${names[@]}"
   wait_for_convergence
   stop_all TERM
@@ -249,15 +265,15 @@ test_shared() { # several groups share the connections to one Java process
 close_connections() { # makes the Java process close its connections, after which all groups must continue
   local i targets connections start
   for _ in $(seq 1 8); do
-    wait_for "a group has no load" has_applied 2 "$(applied_by_group 0 | awk '{print $1 + 100}')"
+    wait_for "each group has a load" has_applied 2 "$(applied_by_group 0 | awk '{print $1 + 100}')"
     start=$SECONDS
     touch "$data/${ports[2]}.close"
-    wait_for "the Java process closes no connection" test ! -e "$data/${ports[2]}.close"
+    wait_for "the Java process closes a connection" test ! -e "$data/${ports[2]}.close"
     sleep 1
     # The leader of a group has applied the most.
     targets=$(paste <(applied_by_group 0) <(applied_by_group 1) <(applied_by_group 2) |
       awk '{max = $1 > $2 ? $1 : $2; print (max > $3 ? max : $3)}')
-    for i in 0 1 2; do wait_for "a group is stalled on process $((i + 1))" has_applied "$i" "$targets"; done
+    for i in 0 1 2; do wait_for "all groups continue on process $((i + 1))" has_applied "$i" "$targets"; done
     connections=$(grep -o 'closing 1 of [0-9]*' "$data/${ports[2]}.err" | tail -1)
     log "  $connections connections; all groups have caught up after $((SECONDS - start)) s"
     [ "${connections##* }" -lt "$group_count" ] || fail "the groups do not share their connections"
@@ -267,15 +283,8 @@ stop_load() { # GROUP...: makes a process without a load the leader of these gro
   local group seconds=0
   kill_member 0 "to restart it without a load"
   start 0
-  wait_for "the restarted process does not catch up" is_caught_up 0 1
+  wait_for "the restarted process catches up" is_caught_up 0 1
   for group; do transfer_to 0; done
-}
-wait_for() { # FAILURE COMMAND...: retries the command for 40 s, which outlasts SOFAJRaft's hang
-  local start=$SECONDS
-  until "${@:2}"; do
-    [ $((SECONDS - start)) -lt 40 ] || fail "$1"
-    sleep 0.2
-  done
 }
 test_commands() { # changes the membership of a Rust group with Java's CliService
   data=$(new_dir commands) pid=()
@@ -288,7 +297,7 @@ test_commands() { # changes the membership of a Rust group with Java's CliServic
     pid[$i]=$!
   done
   for i in "${!all_ports[@]}"; do
-    for _ in $(seq 1 100); do grep -q ^ready "$data/$i.out" 2>/dev/null && break; sleep 0.1; done
+    require_within 10 "process $((i + 1)) starts" grep -qs ^ready "$data/$i.out"
   done
   main_class=jraft.bench.CliCheck run_sofa "$version" 256m commands "$peers" 127.0.0.1:19084 127.0.0.1:19085 >"$data/cli.out" 2>"$data/cli.err" &
   wait $! || fail "$(grep -v '^[0-9 :]*\[' "$data/cli.out" | tail -1)"
@@ -302,7 +311,7 @@ test_clients() { # sends the requests of tools and applications to a mixed group
   [ "$protocol" = bolt ] || extra_args+=(--check-requests true)
   log "SOFAJRaft $version: clients of a group of ${kinds[*]}"
   for i in 0 1 2; do start "$i"; done
-  for i in 0 1 2; do wait_for "process $((i + 1)) applies nothing" has_applied "$i" 1; done
+  for i in 0 1 2; do wait_for "process $((i + 1)) applies entries" has_applied "$i" 1; done
   transfer_to 0
   admin remove "$rust_member" >&2 && admin add "$rust_member" >&2 || fail "jraft-admin cannot change the members"
   for i in 0 2; do check_wrong_protocol "$i"; done
@@ -322,40 +331,39 @@ check_wrong_protocol() { # INDEX: the error of jraft-admin must name the protoco
 check_application_requests() {
   local port
   for port in "${ports[@]}"; do
-    wait_for "an application request from $port fails" grep -q 'application requests passed' "$data/$port.err"
+    wait_for "the application requests from $port succeed" grep -q 'application requests passed' "$data/$port.err"
   done
   grep -q 'UNKNOWN: expected 100% hello' "$data/${ports[0]}.err" || fail "Java does not receive an application's error"
   log "  all processes have exchanged application requests"
 }
 check_reads() { # LEADER_KIND: checks that every process completes reads
-  local i before after
-  before=$(for i in 0 1 2; do reads "$i"; done)
-  for _ in $(seq 1 20); do
-    sleep 0.5
-    after=$(for i in 0 1 2; do reads "$i"; done)
-    paste -d' ' <(echo "$before") <(echo "$after") | awk '$2 <= $1 { exit 1 }' && return
-  done
-  fail "reads stall under a $1 leader; read counts before:" $before "after:" $after
+  require_within 10 "every process completes reads under a $1 leader" has_more_reads_than "$(reads_by_process)"
 }
+has_more_reads_than() { paste <(echo "$1") <(reads_by_process) | awk '$2 <= $1 {exit 1}'; } # COUNTS: one count per process
+reads_by_process() { local i; for i in 0 1 2; do reads "$i"; done; }
 progress() { grep "progress, .*group: $group\$" "$data/${ports[$1]}.err" | tail -1; } # INDEX: prints that process's last progress line
 reads() { progress "$1" | grep -o ' reads: [0-9]*' | grep -oE '[0-9]+$' || echo 0; } # INDEX: prints how many reads that process has completed
 applied() { progress "$1" | grep -o ' applied: [0-9]*' | cut -d: -f2 | tr -d ' '; } # INDEX: prints how many entries that process has applied
 has_applied() { paste <(applied_by_group "$1") <(echo "$2") | awk 'NF != 2 || $1 < $2 {exit 1}'; } # INDEX COUNTS: one count per group
 is_caught_up() { has_applied "$1" "$(applied_by_group "$2"; sleep 0.5)"; } # INDEX LEADER: lags by at most one progress line
 applied_by_group() { local group; for group in interop $(seq -f interop-%g $((group_count - 1))); do applied "$1"; done; } # INDEX
+has_snapshot_after() { [ "$(last_snapshot "$1")" -gt "$2" ]; } # INDEX ENTRIES
 last_snapshot() { # INDEX: prints the approximate index of that process's last loaded snapshot, or 0
   grep -oE '(snapshot loaded: |installed snapshot.* index: )[0-9]+' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0
 }
 
-wait_for_convergence() { # waits until all three have the same applied count, and it is stable
-  local start=$SECONDS i counts="" before=none
-  while [ "$counts" != "$before" ] || [ "$(sort -u <<<"$counts" | wc -l)" != 1 ]; do
-    [ $((SECONDS - start)) -lt 100 ] || fail "applied counts still differ after 100 s:" $counts
-    java_is_hung && log "  a Java process is hung by a SOFAJRaft bug (see --help); waiting for it"
-    sleep 3
-    before=$counts
-    counts=$(for i in 0 1 2; do applied_by_group "$i" | paste -sd,; done)
-  done
+wait_for_convergence() {
+  local counts=""
+  check_within 100 "the applied counts are equal and stable" has_converged && return
+  log "  applied counts: $(xargs <<<"$counts")"
+  end_failed_job
+}
+has_converged() { # updates `counts`; succeeds if they are equal, and unchanged since the last call
+  local i before=$counts
+  java_is_hung && log "  a Java process is hung by a SOFAJRaft bug (see --help); waiting for it"
+  sleep 3
+  counts=$(for i in 0 1 2; do applied_by_group "$i" | paste -sd,; done)
+  [ "$counts" = "$before" ] && [ "$(sort -u <<<"$counts" | wc -l)" = 1 ]
 }
 
 compare_digests() { # compares the final digests of the three processes
@@ -370,26 +378,46 @@ compare_digests() { # compares the final digests of the three processes
   rm -rf "$data"
 }
 
-case ${ONLY:-group} in
-  clients | group | snapshots | transfers | commands | shared) ;;
-  *) echo "ONLY=$ONLY: unknown part; see --help" >&2; exit 2 ;;
-esac
-[ "$protocol${TLS:-0}" != grpc1 ] || { echo "gRPC has no TLS: unset GRPC or TLS" >&2; exit 2; }
-versions=("$@"); [ $# -gt 0 ] || versions=(1.4.1 1.3.14)
+list_jobs() {
+  local version part
+  for version in "${versions[@]}"; do
+    for part in "${parts[@]}"; do echo "$version $part"; done
+  done
+}
+usage_error() {
+  echo "$*; see --help" >&2
+  exit 2
+}
+
+needs_build=1
+while [[ ${1:-} == -* ]]; do
+  case $1 in
+    --programs) programs=$(cd "$OLDPWD" && realpath -e "${2:?expected a directory}") || exit 2; needs_build=0; shift ;;
+    --timing) enforces_bounds=1 ;;
+    --list) list_jobs; exit ;;
+    -h | --help) print_help tests/interop/run.sh; exit ;;
+    *) usage_error "unknown option: $1" ;;
+  esac
+  shift
+done
+[ $# = 2 ] || usage_error "expected a version and a part"
+version=$1 part=$2 job="$1 $2 over $protocol"
+[[ " ${parts[*]} " == *" $part "* ]] || usage_error "unknown part: $part"
+[ "$protocol${TLS:-0}" != grpc1 ] || usage_error "gRPC has no TLS: unset GRPC or TLS"
+
 require_java
-build_rust --with-admin
-for version in "${versions[@]}"; do build_sofa "$version"; done
-if [ "${TLS:-0}" = 1 ]; then key_dir=$(new_dir keys); make_certificates "$key_dir"; fi
-kills=0 groups=0
-for version in "${versions[@]}"; do
-  if [ "${ONLY:-commands}" = commands ]; then test_commands; fi
-  if [ "${ONLY:-clients}" = clients ]; then test_clients; groups=$((groups + 1)); fi
-  for part in group snapshots transfers; do
-    [ "${ONLY:-$part}" = "$part" ] || continue
+[ "$needs_build" = 0 ] || build_rust --with-admin
+build_sofa "$version"
+if [ "${TLS:-0}" = 1 ]; then
+  job+=" with TLS"
+  key_dir=$(new_dir keys)
+  make_certificates "$key_dir"
+fi
+case $part in
+  group | snapshots | transfers)
     "test_$part" java java rust
     "test_$part" rust rust java
-    groups=$((groups + 2))
-  done
-  if [ "${ONLY:-shared}" = shared ]; then test_shared; groups=$((groups + 9)); fi
-done
-log "PASS: ${#versions[@]} versions of SOFAJRaft over $protocol, $groups groups, $kills processes killed"
+    ;;
+  *) "test_$part" ;;
+esac
+exit_with_result "$job"
