@@ -27,7 +27,10 @@ fail() { # REASON: fails the job at once, because the scenario cannot continue
   check "$1" 0
   end_job
 }
-fail_with_logs() { fail "the members last logged: $(tail -qn 1 "$work_dir"/*.err)"; }
+end_job_with_logs() { # for a failed check after which the scenario cannot continue
+  tail -qn 1 "$work_dir"/*.err
+  end_job
+}
 sleep_until() { # START_TIME SECONDS: sleeps until that long after the start
   local remaining
   remaining=$(calc "$1 + $2 - $EPOCHREALTIME" 1)
@@ -182,7 +185,7 @@ start_bench() { # ARGUMENT...: starts three jraft-bench processes and waits for 
       --progress-ms 100 "$@" >"$work_dir/$i.out" 2>"$work_dir/$i.err" &
     pid[$i]=$!
   done
-  check_within 20 "a leader is elected" has_leader || fail_with_logs
+  check_within 20 "a leader is elected" has_leader || end_job_with_logs
 }
 start_server() { # MEMBER [OPTION...]: starts or restarts one counter-server
   ip netns exec "${ns[$1]}" "$programs/counter-server" "$work_dir/data$1/node" counter "${host[$1]}" "$peers" "${options[@]}" "${@:2}" \
@@ -273,8 +276,8 @@ start_counter() { # OPTION...: starts three servers; the options also apply to r
   [ "$groups" = 1 ] || options+=(--groups "$groups")
   client_command=("$programs/counter-client" --groups "$groups" --outcomes "$work_dir/outcomes" counter)
   for i in $members; do start_server "$i"; done
-  check_within 20 "a leader is elected" has_leader || fail_with_logs
-  check_within 20 "every group serves a read" serves_reads || fail_with_logs
+  check_within 20 "a leader is elected" has_leader || end_job_with_logs
+  check_within 20 "every group serves a read" serves_reads || end_job_with_logs
 }
 client() { in_namespace "$client_ns" "${client_command[@]}" "$@" 2>>"$work_dir/client.err"; } # PEERS COMMAND ...
 add() { client "$1" --timeout-ms "$2" add 1 >/dev/null; } # PEERS TIMEOUT_MS: succeeds if each group acknowledges a write

@@ -39,7 +39,7 @@ begin_case "busy repair"
 set_up_shared_host
 : >"$work_dir/before"
 for i in 1 2 3; do start_store "$i"; done
-check_within 120 "the logs are compacted" has_groups "$groups" '$1 > 256' || fail_with_logs
+check_within 120 "the logs are compacted" has_groups "$groups" '$1 > 256' || end_job_with_logs
 kill_member 3
 rm -rf "$work_dir/data3"
 mv "$work_dir/3.err" "$work_dir/3.before.out"

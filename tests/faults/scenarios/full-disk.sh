@@ -2,33 +2,36 @@
 #
 #   full-disk [all | leader]      default: both, in turn
 #
-# Each member has a 128 MiB file system and 4 MiB log segments. A ballast file uses up the free
-# space while 64 clients write. Passes if:
+# Each member has a 128 MiB file system and 4 MiB log segments. A ballast file takes all free
+# space, and 64 clients write until the current segments are full. Passes if:
 # - all: writes are acknowledged within 10 s after the ballast is deleted.
 # - leader: another member acknowledges writes within 10 s while the disk is still full, and the old
 #   leader catches up within 15 s after the ballast is deleted.
 # - `jraft-admin why` reports `disk_full` if the leader changed.
 # - No process exits, no acknowledged write is lost, and no write is applied twice.
 
-require fallocate util-linux # the command, and the package that provides it
-
 # Increments the counter, with a timeout of 1000 ms. Succeeds if the write is acknowledged.
 write_once() { add "$peers" 1000; }
 
+# With room for a snapshot, a member would compact its log and reuse the segments indefinitely. Each
+# round of load therefore first takes the space that has been released since the last one.
+fill_disk() { cat /dev/zero >>"$work_dir/data$1/ballast" 2>/dev/null; } # MEMBER
 load_is_not_acknowledged() {
+  local i
+  for i in 1 2 3; do fill_disk "$i"; done
   run_load 64 4
   log_load_results
   [ "$(load_field acked)" = 0 ]
 }
 load_moves_leadership() { # OLD_LEADER
+  fill_disk "$1"
   run_load 64 15 # usually long enough to fill the current segment
   log_load_results
   has_leader_other_than "$1"
 }
 
 fill_all_disks() {
-  for i in 1 2 3; do fallocate -l 84M "$work_dir/data$i/ballast" || abort "cannot create the ballast file"; done
-  check_within 90 "the disks fill up" load_is_not_acknowledged || fail_with_logs
+  check_within 90 "the disks fill up" load_is_not_acknowledged || end_job_with_logs
   log "  free: $(df -h --output=avail "$work_dir"/data? | grep -v Avail | xargs)"
   # Leadership may or may not have moved: the leader transfers it only if its own disk fills up
   # first. `check_cause` verifies the cause that `jraft-admin why` reports for the group `counter`.
@@ -41,10 +44,8 @@ fill_all_disks() {
   check_within 10 "after space is freed, writes resume" write_once
 }
 fill_leader_disk() {
-  local victim free_kib
+  local victim
   victim=$(leader)
-  free_kib=$(df --output=avail -BK "$work_dir/data$victim" | grep -o '[0-9]*')
-  fallocate -l "$((free_kib - 1024))K" "$work_dir/data$victim/ballast" || abort "cannot create the ballast file" # leaves 1 MiB, less than one segment
   check_within 25 "member $victim loses the leadership" load_moves_leadership "$victim"
   check_within 10 "while one disk is full, writes resume" write_once
   check_cause counter disk_full

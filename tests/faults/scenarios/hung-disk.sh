@@ -19,7 +19,7 @@ hung_disk() { # leader | follower | all
   set_up_shared_host
   for i in 1 2 3; do mount_disk "$i" 12G; done
   start_bench --warmup 1 --seconds 20 --inflight 256 --payload 4096
-  check_within 10 "the leader commits" leader_has_committed || fail_with_logs
+  check_within 10 "the leader commits" leader_has_committed || end_job_with_logs
   start_time=$(date +%T.%3N)
   sleep 3
   old_leader=$(leader) baseline=$(longest_stall "$start_time")

@@ -13,7 +13,7 @@ set_up_shared_host
 ulimit -n $((connections + 1000)) || abort "cannot raise the file descriptor limit"
 start_counter # starts the three members of a replicated counter
 # `add PEERS TIMEOUT_MS` increments the counter, and succeeds if the write is acknowledged.
-check_within 10 "a write is acknowledged" add "$peers" 1000 || fail_with_logs
+check_within 10 "a write is acknowledged" add "$peers" 1000 || end_job_with_logs
 for i in 1 2 3; do
   in_namespace "$client_ns" bash -c "for i in \$(seq $connections); do exec {socket}<>/dev/tcp/${host[$i]/:/\/} || exit; done
     touch '$work_dir/connected$i'; sleep 600" 2>"$work_dir/idle$i.err" &

@@ -19,7 +19,7 @@ check_within 10 "every group acknowledges a write" add "$others" 2000
 # With `-` as its initial members, a process waits until it is added.
 ns[4]=$client_ns host[4]=127.0.0.1:9084
 peers=- start_server 4
-check_within 20 "the new process starts" grep -qs ^ready "$work_dir/4.out" || fail_with_logs
+check_within 20 "the new process starts" grep -qs ^ready "$work_dir/4.out" || end_job_with_logs
 start=$EPOCHREALTIME
 admin_all "$others" replace "${host[$victim]}" "${host[4]}" >"$work_dir/admin.out" 2>&1
 status=$?
