@@ -14,7 +14,7 @@ require python3 python3
 drive_members() { # prints the variables for the checks
   in_namespace "$client_ns" env PYTHONPATH="$script_dir/../support" \
     python3 -B - "$programs/examples/many_groups" "$peers" "$work_dir" "$grace_seconds" <<'PYTHON'
-import subprocess, sys, threading, time
+import itertools, subprocess, sys, threading, time
 from processes import Processes
 
 program, peers, work_dir, grace_seconds = sys.argv[1:]
@@ -29,8 +29,8 @@ def request(member, line):
     members[member].stdin.write(line + "\n")
     return members[member].stdout.readline().strip()
 
-def write_mib(group):
-    return " has " in request(0, f"{group}/{'x' * (1 << 20)} 1")
+def write_mib(group, account=0):
+    return " has " in request(0, f"{group}/{account}{'x' * (1 << 20)} 1")
 
 def write_until_done():
     global acked, failed, last_ack
@@ -53,7 +53,9 @@ assert [request(2, f"create {group}") for group in ["small", "large"]] == ["done
 writer = threading.Thread(target=write_until_done, daemon=True)
 writer.start()
 print("first_write_seconds", seconds_until(lambda: acked > 0, 30, "the small group has a leader"), sep="=")
-is_full = lambda: not write_mib("large") and time.monotonic() - last_ack > 10
+# With a small state, a snapshot would fit on the disk, and compaction would keep freeing the log.
+new_accounts = itertools.count()
+is_full = lambda: not write_mib("large", next(new_accounts)) and time.monotonic() - last_ack > 10
 print("fill_seconds", seconds_until(is_full, 300, "the disks are full"), sep="=")
 start = time.monotonic()
 assert request(2, "destroy large") == "done"
