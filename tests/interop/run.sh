@@ -392,7 +392,12 @@ usage_error() {
 needs_build=1
 while [[ ${1:-} == -* ]]; do
   case $1 in
-    --programs) programs=$(cd "$OLDPWD" && realpath -e "${2:?expected a directory}") || exit 2; needs_build=0; shift ;;
+    --programs)
+      # The path is relative to the caller's directory, which this script has left.
+      programs=$(cd "$OLDPWD" && realpath -e "${2:?expected a directory}") || exit 2
+      needs_build=0
+      shift
+      ;;
     --timing) enforces_bounds=1 ;;
     --list) list_jobs; exit ;;
     -h | --help) print_help tests/interop/run.sh; exit ;;
