@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use indicatif::{HumanBytes, ProgressBar};
+use jraft_cluster::admin::BackupInfo;
 use jraft_core::backup::{self, BackupError, BackupKind, Description, Target};
 use jraft_core::internal::health::NodeReportExt;
 use jraft_core::internal::{MACHINE_FILE, Part, StoppedDirectory, TargetExt};
@@ -12,8 +13,7 @@ use jraft_db::open_stopped;
 use serde_json::{Value, json};
 
 use crate::admin::{Admin, endpoints};
-use crate::cluster::{back_up, backup_output};
-use crate::output::{Failure, Output, list_names};
+use crate::output::{Failure, Output, count_of, list_names};
 use crate::progress;
 
 pub(crate) const HELP: &str = "\
@@ -82,14 +82,14 @@ impl Admin {
                         "one shard cannot be restored alone: omit `--group` to save the whole cluster",
                     ));
                 }
-                return back_up(&cluster, &args.dir, args.without_quorum).await;
+                return back_up_cluster(&cluster, &args.dir, args.without_quorum).await;
             }
             return self.download_group(args, bar).await;
         };
 
         if self.group.is_none() && data_dir.join(MACHINE_FILE).exists() {
             let info = cluster.backup_stopped(&args.from, &args.dir, open_stopped).await?;
-            return Ok(backup_output("saved", &info));
+            return Ok(cluster_output("saved", &info));
         }
         self.copy_stopped_group(args, bar).await
     }
@@ -100,7 +100,7 @@ impl Admin {
         bar: &ProgressBar,
     ) -> Result<Output, Failure> {
         if ["manifest.json", "shard-0"].iter().any(|name| dir.join(name).exists()) {
-            return Ok(backup_output(
+            return Ok(cluster_output(
                 "verified",
                 &self.cluster()?.on_progress(progress::of_cluster(bar)).verify_backup(dir).await?,
             ));
@@ -204,8 +204,27 @@ impl Admin {
     }
 }
 
+pub(crate) async fn back_up_cluster(
+    cluster: &jraft_cluster::admin::Admin,
+    dir: &Path,
+    without_quorum: bool,
+) -> Result<Output, Failure> {
+    let info = if without_quorum {
+        cluster.backup_without_quorum(dir).await?
+    } else {
+        cluster.backup(dir).await?
+    };
+    Ok(cluster_output("saved", &info))
+}
+
+/// Reports on the backup of a cluster.
+pub(crate) fn cluster_output(action: &str, info: &BackupInfo) -> Output {
+    let text = format!("{action} {} ({})", count_of(info.shards, "shard"), HumanBytes(info.bytes));
+    with_description(Output::new(text, json!(info)), &info.description)
+}
+
 /// Adds when and how a backup was taken, and what it may therefore lack.
-pub(crate) fn with_description(mut output: Output, description: &Description) -> Output {
+fn with_description(mut output: Output, description: &Description) -> Output {
     output.text += &format!("\n{description}");
     if let (Some(json), Value::Object(fields)) = (output.json.as_object_mut(), json!(description)) {
         json.extend(fields);

@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use indicatif::{HumanBytes, ProgressBar};
+use indicatif::ProgressBar;
 use jraft_cluster::Error;
-use jraft_cluster::admin::{Admin, BackupInfo, InitOptions, Recovery, RestoreOptions};
+use jraft_cluster::admin::{Admin, InitOptions, Recovery, RestoreOptions};
 use jraft_cluster::placement::Group;
 use jraft_core::members::Endpoint;
 use jraft_core::{RaftError, Status};
 use serde_json::json;
 
-use crate::backup::{WITHOUT_QUORUM, with_description};
+use crate::backup::{WITHOUT_QUORUM, back_up_cluster, cluster_output};
 use crate::output::{Failure, Output, confirm, count_of, join};
 
 #[derive(clap::Subcommand, Debug)]
@@ -242,9 +242,11 @@ impl ClusterCommand {
                 admin.set_replace_after(*time).await?;
                 Ok(Output::new(format_replacement(*time), json!({ "replace_after": time })))
             }
-            Self::Backup { dir, without_quorum } => back_up(&admin, dir, *without_quorum).await,
+            Self::Backup { dir, without_quorum } => {
+                back_up_cluster(&admin, dir, *without_quorum).await
+            }
             Self::Restore { dir, options } => {
-                Ok(backup_output("restored", &admin.restore(dir, options.options()).await?))
+                Ok(cluster_output("restored", &admin.restore(dir, options.options()).await?))
             }
             Self::Readdress { dir, mapping } => {
                 Ok(readdress_output(dir, &admin.readdress(dir, mapping).await?))
@@ -280,19 +282,6 @@ async fn drain(admin: &Admin, machines: &[Endpoint], cancel: bool) -> Result<Out
     Ok(Output::new(text, json!({ "drained": machines })))
 }
 
-pub(crate) async fn back_up(
-    admin: &Admin,
-    dir: &Path,
-    without_quorum: bool,
-) -> Result<Output, Failure> {
-    let info = if without_quorum {
-        admin.backup_without_quorum(dir).await?
-    } else {
-        admin.backup(dir).await?
-    };
-    Ok(backup_output("saved", &info))
-}
-
 async fn recreate(admin: &Admin, is_confirmed: bool) -> Result<Output, Failure> {
     let groups = admin.status().await?.groups;
     let missing = groups.iter().filter(|status| status.replicas.is_empty());
@@ -303,11 +292,6 @@ async fn recreate(admin: &Admin, is_confirmed: bool) -> Result<Output, Failure> 
     let shards = admin.recreate().await?;
     let text = format!("recreated {}", count_of(shards.len(), "shard"));
     Ok(Output::new(text, json!({ "recreated": shards })))
-}
-
-pub(crate) fn backup_output(action: &str, info: &BackupInfo) -> Output {
-    let text = format!("{action} {} ({})", count_of(info.shards, "shard"), HumanBytes(info.bytes));
-    with_description(Output::new(text, json!(info)), &info.description)
 }
 
 fn readdress_output(dir: &Path, address: &Endpoint) -> Output {
