@@ -10,7 +10,7 @@ use jraft_spi::GroupId;
 use crate::disk::{Disk, DiskFile, RealDisk, create_dir_durable, shrink_in_steps};
 use crate::platform::{self, open_dir, private_file};
 
-/// The size of the ballast file.
+const BALLAST_FILE: &str = "BALLAST";
 const BALLAST_BYTES: u64 = 32 << 20;
 /// The directory in which a [`SpillFile`] has a name for a moment.
 const SPILL_DIR: &str = "jraft-spill";
@@ -143,15 +143,20 @@ impl DatabaseDir {
         list(&self.0.join(SPILL_DIR))?.iter().try_for_each(|path| remove(path))
     }
 
+    /// Returns the space that the ballast has yet to take. The first database creates it.
+    pub fn missing_ballast_bytes(&self) -> u64 {
+        let existing_bytes = self.0.join(BALLAST_FILE).metadata().map_or(0, |file| file.len());
+        BALLAST_BYTES.saturating_sub(existing_bytes)
+    }
+
     /// Deletes the ballast if the disk is almost out of space, and creates it if `min_free_bytes`
     /// would remain. Even a deletion needs space, and another program may take all that is free.
     pub fn adjust_ballast(&self, free_bytes: u64, min_free_bytes: u64) -> io::Result<()> {
-        let path = self.0.join("BALLAST");
+        let path = self.0.join(BALLAST_FILE);
         if free_bytes < BALLAST_BYTES / 8 {
             return remove(&path);
         }
-        let is_complete = path.metadata().is_ok_and(|file| file.len() == BALLAST_BYTES);
-        if !is_complete && free_bytes > min_free_bytes + 2 * BALLAST_BYTES {
+        if self.missing_ballast_bytes() > 0 && free_bytes > min_free_bytes + 2 * BALLAST_BYTES {
             platform::allocate(&private_file().create(true).open(path)?, BALLAST_BYTES)?;
         }
         Ok(())

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jraft_core::Node;
 use jraft_core::env::MonoTime;
-use jraft_core::internal::NodeExt;
+use jraft_core::internal::{DatabaseDir, NodeExt};
 use jraft_core::option::RuntimeOptions;
 use jraft_core::storage::{Disk, FileSystemSpace};
 use parking_lot::Mutex;
@@ -42,7 +42,8 @@ struct State {
 #[derive(Clone, Copy, Default)]
 struct FileSizes {
     all_bytes: u64,
-    log_bytes: u64,
+    /// What the log and the ballast will add, however little data the machine gets.
+    unallocated_bytes: u64,
 }
 
 impl DiskCheck {
@@ -58,53 +59,30 @@ impl DiskCheck {
         let mut round = 0_u64;
         loop {
             self.0.lock().running_since = Some(env.clock.now());
-            if round.is_multiple_of(MEASUREMENTS_PER_CHECK) {
-                files = self.write_and_count_files(dir).await;
+            let is_check = round.is_multiple_of(MEASUREMENTS_PER_CHECK);
+            if is_check {
+                files = self.write_and_count_files(dir, options).await;
             }
-            self.measure(dir, options, &replicas(), files).await;
+            if let Some((space, usage)) = measure(dir, options, &replicas(), files).await {
+                let mut state = self.0.lock();
+                state.space = Some(space.into());
+                // The usable space is the sum of the files and the free space at one time.
+                if is_check {
+                    state.usage = Some(usage);
+                }
+            }
             self.0.lock().running_since = None;
             round += 1;
             env.sleep(INTERVAL).await;
         }
     }
 
-    async fn write_and_count_files(&self, dir: &DiskPath) -> FileSizes {
+    async fn write_and_count_files(&self, dir: &DiskPath, options: &RuntimeOptions) -> FileSizes {
         let written = dir.run(|disk, path| write(disk, path).map_err(Error::storage)).await;
         self.0.lock().error = written.err().map(|error| error.to_string());
-        dir.run(|disk, path| Ok(count_files(disk, path))).await.unwrap_or_default()
-    }
-
-    async fn measure(
-        &self,
-        dir: &DiskPath,
-        options: &RuntimeOptions,
-        replicas: &[(Group, Node)],
-        files: FileSizes,
-    ) {
-        // The replicas are measured before the disk, so that what they write meanwhile counts twice
-        // instead of not at all.
-        let mut space = measure_replicas(replicas);
-        let reusable_bytes =
-            replicas.last().map_or(0, |(_, node)| node.metrics().log.reusable_bytes);
-        let measured = dir.run(|disk, path| disk.space(path).map_err(Error::storage)).await;
-        let Ok(system @ FileSystemSpace { free_bytes, total_bytes }) = measured else { return };
-
-        let reserve = system.reserve_bytes(options.min_free_disk_bytes);
-        // Half of the reserve must be outside the database, for the log.
-        let counted_bytes = if free_bytes < reserve / 2 { 0 } else { reusable_bytes };
-        let available_bytes = free_bytes + counted_bytes;
-        // The margin lets the replicas grow while they move.
-        let margin = reserve / 8;
-        let log_growth = (LOG_SEGMENTS * options.wal_segment_bytes).saturating_sub(files.log_bytes);
-        space.room_bytes =
-            available_bytes.saturating_sub(reserve.saturating_add(margin + log_growth));
-
-        let data_bytes = files.all_bytes.saturating_sub(counted_bytes);
-        let usable_bytes = (data_bytes + available_bytes).saturating_sub(reserve);
-        let mut state = self.0.lock();
-        state.usage =
-            Some(DiskUsage { data_bytes, usable_bytes, free_bytes: available_bytes, total_bytes });
-        state.space = Some(space.into());
+        let min_log_bytes = LOG_SEGMENTS * options.wal_segment_bytes;
+        let counted = dir.run(move |disk, path| Ok(count_files(disk, path, min_log_bytes)));
+        counted.await.unwrap_or_default()
     }
 
     pub(super) fn add_to(&self, health: &mut Health, now: MonoTime) {
@@ -122,8 +100,39 @@ fn write(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     file.sync_data()
 }
 
-fn count_files(disk: &dyn Disk, dir: &Path) -> FileSizes {
-    FileSizes { all_bytes: disk.used_bytes(dir), log_bytes: disk.used_bytes(&dir.join("raft/log")) }
+fn count_files(disk: &dyn Disk, dir: &Path, min_log_bytes: u64) -> FileSizes {
+    let raft = dir.join("raft");
+    let log_growth = min_log_bytes.saturating_sub(disk.used_bytes(&raft.join("log")));
+    let ballast_growth = DatabaseDir::in_data_dir(&raft).missing_ballast_bytes();
+    FileSizes { all_bytes: disk.used_bytes(dir), unallocated_bytes: log_growth + ballast_growth }
+}
+
+/// Returns `None` if the disk cannot be measured.
+async fn measure(
+    dir: &DiskPath,
+    options: &RuntimeOptions,
+    replicas: &[(Group, Node)],
+    files: FileSizes,
+) -> Option<(MachineSpace, DiskUsage)> {
+    // The replicas are measured before the disk, so that what they write meanwhile counts twice
+    // instead of not at all.
+    let mut space = measure_replicas(replicas);
+    let reusable_bytes = replicas.last().map_or(0, |(_, node)| node.metrics().log.reusable_bytes);
+    let system = dir.run(|disk, path| disk.space(path).map_err(Error::storage)).await.ok()?;
+    let FileSystemSpace { free_bytes, total_bytes } = system;
+
+    let reserve = system.reserve_bytes(options.min_free_disk_bytes);
+    // Half of the reserve must be outside the database, for the log.
+    let counted_bytes = if free_bytes < reserve / 2 { 0 } else { reusable_bytes };
+    let available_bytes = free_bytes + counted_bytes;
+    // The margin lets the replicas grow while they move.
+    let margin = reserve / 8;
+    space.room_bytes =
+        available_bytes.saturating_sub(reserve.saturating_add(margin + files.unallocated_bytes));
+
+    let data_bytes = files.all_bytes.saturating_sub(counted_bytes);
+    let usable_bytes = (data_bytes + available_bytes).saturating_sub(reserve);
+    Some((space, DiskUsage { data_bytes, usable_bytes, free_bytes: available_bytes, total_bytes }))
 }
 
 fn measure_replicas(replicas: &[(Group, Node)]) -> MachineSpace {
@@ -140,4 +149,30 @@ fn measure_replicas(replicas: &[(Group, Node)]) -> MachineSpace {
         }
     }
     space
+}
+
+#[cfg(test)]
+mod tests {
+    use jraft_core::internal::RuntimeExt;
+    use jraft_core::{Runtime, block_on};
+
+    use super::*;
+
+    #[test]
+    fn log_and_ballast_count_before_they_exist() {
+        const MIB: u64 = 1 << 20;
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = Runtime::builder().build().unwrap();
+        let unallocated_bytes = || {
+            let path = dir.path().to_owned();
+            let counted = runtime.with_disk(move |disk| count_files(disk, &path, MIB));
+            block_on(counted).unwrap().unallocated_bytes
+        };
+        assert_eq!(unallocated_bytes(), 33 * MIB);
+
+        let databases = DatabaseDir::in_data_dir(&dir.path().join("raft"));
+        databases.create_shared().unwrap();
+        databases.adjust_ballast(/* free_bytes */ u64::MAX, /* min_free_bytes */ 0).unwrap();
+        assert_eq!(unallocated_bytes(), MIB);
+    }
 }
