@@ -404,7 +404,7 @@ Show whether everything serves, and what is wrong. Exits with 0 only if all is h
 
 The first line is the verdict:
 
-  Healthy       everything serves, and the next failure can be survived and repaired
+  Healthy       everything serves, and the next failure can be survived
   At risk       everything serves, but something needs repair
   Unavailable   some calls cannot succeed
   Inconsistent  replicas disagree, so some calls may return wrong results

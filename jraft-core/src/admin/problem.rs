@@ -21,7 +21,7 @@ const CERTIFICATE_WARNING_TIME: Duration = Duration::from_secs(21 * 86_400);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// Everything serves, and the next failure can be survived and repaired.
+    /// Everything serves, and the next failure can be survived.
     #[default]
     Healthy,
     /// Everything serves, but something needs repair.

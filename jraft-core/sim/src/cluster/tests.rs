@@ -18,6 +18,7 @@ use jraft_storage::sim_disk::SimDisk;
 use parking_lot::Mutex;
 
 use super::ClusterSim;
+use super::disks::RESERVE_BYTES;
 use super::simulation::Summary;
 use super::world::{Check, Invariant, Loss, World, address};
 
@@ -450,6 +451,27 @@ fn reports_disk_without_its_reserve() {
         world.sleep_ms(100, 100)
     });
     assert!(violation.starts_with("room_for_moves: "), "{violation}");
+}
+
+#[test]
+fn status_warns_if_replicas_could_not_be_rebuilt() {
+    run(1, |world| {
+        world.create(4, 4)?;
+        assert_eq!(world.status()?.warnings, [""; 0]);
+        // No disk is low on space, but none has the margin that a move needs.
+        for machine in &world.machines {
+            machine.disk.set_capacity(Some(RESERVE_BYTES * 17 / 16));
+        }
+        world.sleep_ms(5000, 5000)?;
+        let warnings = world.status()?.warnings.join("\n");
+        assert!(warnings.starts_with("the loss of any of 4 machines"), "{warnings}");
+
+        world.crash(3);
+        world.sleep_ms(5000, 5000)?;
+        let warnings = world.status()?.warnings.join("\n");
+        assert!(warnings.starts_with("the replicas of m3:1 cannot be rebuilt"), "{warnings}");
+        Ok(())
+    });
 }
 
 #[test]

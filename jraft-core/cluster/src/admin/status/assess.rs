@@ -353,16 +353,28 @@ fn warnings(survey: &Survey, space: &Space) -> Vec<String> {
     }
     warnings.extend(zones_warning(placement));
     warnings.extend(too_few_shards_warning(placement));
-    warnings.extend(spare_room_warning(placement, space));
+    warnings.extend(spare_room_warning(survey, space));
     warnings
 }
 
-/// Warns if the other machines lack the space to rebuild the replicas of one.
-fn spare_room_warning(placement: &Placement, space: &Space) -> Option<String> {
+/// Warns if the other machines lack the space to rebuild the replicas of those that are down, or
+/// else of any one machine.
+fn spare_room_warning(survey: &Survey, space: &Space) -> Option<String> {
+    const ADVICE: &str = "Add a machine, or enlarge the disks";
+    let placement = &survey.placement;
     // What fits nowhere even now is a problem of its own.
     if placement.shortfall(space, /* leaving */ &[]).is_some() {
         return None;
     }
+    let down: Vec<_> =
+        placement.machines.keys().filter(|machine| !survey.is_up(machine)).cloned().collect();
+    if let Some(shortfall) = placement.shortfall(space, &down) {
+        let down = list(&down);
+        return Some(format!(
+            "the replicas of {down} cannot be rebuilt for lack of space: {shortfall}. {ADVICE}"
+        ));
+    }
+
     let mut shortfalls = Vec::new();
     for machine in placement.machines.keys().filter(|machine| placement.is_active(machine)) {
         let shortfall = placement.shortfall(space, std::slice::from_ref(machine));
@@ -374,8 +386,7 @@ fn spare_room_warning(placement: &Placement, space: &Space) -> Option<String> {
         count => format!("any of {count} machines, such as {worst},"),
     };
     Some(format!(
-        "the loss of {which} could not be repaired for lack of space: {shortfall}. Add a machine, \
-         or enlarge the disks"
+        "the loss of {which} could not be repaired for lack of space: {shortfall}. {ADVICE}"
     ))
 }
 

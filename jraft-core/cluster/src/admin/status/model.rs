@@ -110,7 +110,7 @@ pub struct GroupStatus {
 }
 
 impl ClusterStatus {
-    /// Returns whether everything serves, and the next failure can be survived and repaired.
+    /// Returns whether everything serves, and the next failure can be survived.
     pub fn is_healthy(&self) -> bool {
         self.verdict == Verdict::Healthy
     }
