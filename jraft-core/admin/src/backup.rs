@@ -12,7 +12,7 @@ use jraft_core::{GroupId, RaftError, Status};
 use jraft_db::open_stopped;
 use serde_json::{Value, json};
 
-use crate::admin::{Admin, endpoints};
+use crate::admin::Admin;
 use crate::output::{Failure, Output, count_of, list_names};
 use crate::progress;
 
@@ -133,8 +133,9 @@ impl Admin {
         let table = target.download_group(&name, members).await?;
         target.complete().await?;
         let output = self.group_output("saved", &table, &args.dir).await?;
-        // A backup must succeed while a member is down. Any other process may have another group.
-        Ok(self.add_coverage(output, &inventory, &endpoints(members)))
+        // The backup is complete, and could not be repeated, so no missing process fails it.
+        let processes: Vec<_> = inventory.processes.keys().cloned().collect();
+        Ok(self.add_coverage(output, &inventory, &processes))
     }
 
     async fn copy_stopped_group(

@@ -345,9 +345,10 @@ fn commands_fail_if_a_process_may_host_further_groups() {
     assert!(status.starts_with("Incomplete."), "{status}");
     let (_, json) = admin(&format!("{a},{down} status --json"));
     assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["verdict"], "incomplete");
+    // A backup is of one group, and that one is complete.
     let dir = tempfile::tempdir().unwrap();
     let backup = format!("{a},{down} backup {}", dir.path().display());
-    assert_prints(&backup, 1, &format!("not covered: any group that only {down} hosts"));
+    assert_prints(&backup, 0, &format!("not covered: any group that only {down} hosts"));
     let (_, json) = admin(&format!("{a},{down} groups --json"));
     assert!(serde_json::from_str::<Value>(&json).unwrap()["not_covered"][&down].is_string());
     process.stop();
