@@ -96,6 +96,10 @@ fn backup_needs_no_copy_and_keeps_request_ids<S: Table>() {
     assert_contains(block_on(Target::create(&admin(), &backup)).unwrap_err(), "is not empty");
     let inside = block_on(Target::create(&admin(), cluster.data_dir(0).join("log/backup")));
     assert_contains(inside.unwrap_err(), "is within a data directory");
+    let machine = tempfile::tempdir().unwrap();
+    fs::write(machine.path().join(jraft_core::internal::MACHINE_FILE), "{}").unwrap();
+    let inside = block_on(Target::create(&admin(), machine.path().join("backup")));
+    assert_contains(inside.unwrap_err(), "is within a data directory");
 
     let restored = restore::<S, 1>(&backup);
     assert_has_no_copy(&restored, 0);

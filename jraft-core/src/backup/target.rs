@@ -9,7 +9,7 @@ use jraft_spi::GroupId;
 
 use super::{BackupError, OnBytes};
 use crate::service::Runtime;
-use crate::service::backup_dir::{BackupWriter, Disk, DiskLock, with_path};
+use crate::service::backup_dir::{BackupWriter, Disk, DiskLock, MACHINE_FILE, with_path};
 
 /// The subdirectory that has all files until the backup is complete. Nothing else is ever deleted.
 const STAGING_DIR: &str = "BACKUP-INCOMPLETE";
@@ -165,7 +165,8 @@ impl fmt::Debug for Target {
 
 fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn DiskLock>, BackupError> {
     let is_data_dir = |path: &Path| {
-        ["FORMAT", "log"].iter().all(|name| disk.exists(&path.join(name)).unwrap_or(false))
+        let has = |name| disk.exists(&path.join(name)).unwrap_or(false);
+        has(MACHINE_FILE) || (has("FORMAT") && has("log"))
     };
     let is_in_data_dir =
         dir.ancestors().skip(1).take_while(|path| path.file_name().is_some()).any(is_data_dir);

@@ -10,7 +10,7 @@ use jraft_spi::snapshot::{
 };
 use jraft_spi::{ConfigurationEntry, GroupId};
 pub(crate) use jraft_storage::{
-    DataDirEngine, DatabaseDir, Disk, DiskLock, FileStream, platform::private_dir,
+    DataDirEngine, DatabaseDir, Disk, DiskLock, FileStream, MACHINE_FILE, platform::private_dir,
 };
 use jraft_storage::{DiskFile, FileSnapshotStorage, RealDisk, encode_table};
 
