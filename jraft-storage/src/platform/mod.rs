@@ -10,7 +10,7 @@ mod system;
 
 pub use system::{
     CAN_REPLACE_OPEN_FILE, allocated_bytes, is_in_use, is_out_of_descriptors, open_dir,
-    private_dir, private_file,
+    private_dir, private_file, unallocated_bytes,
 };
 pub(crate) use system::{
     allocate, identify, is_media_error, read_at, space, unlink_and_open, write_at,

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use rustix::fs::FallocateFlags;
+use rustix::fs::{FallocateFlags, SeekFrom, seek};
 use rustix::io::Errno;
 
 use super::FileIdentity;
@@ -65,6 +65,22 @@ pub(crate) fn identify(file: &File) -> io::Result<FileIdentity> {
 /// Returns the disk space that a file occupies, which is less than its length if it has holes.
 pub fn allocated_bytes(file: &Metadata) -> u64 {
     file.blocks() * 512
+}
+
+/// Returns the disk space that writing the first `len` bytes of a file would add: that of its holes,
+/// and of what lies beyond its end. Moves the file's cursor, which no caller uses.
+pub fn unallocated_bytes(file: &File, len: u64) -> io::Result<u64> {
+    let mut data_bytes = 0;
+    let mut offset = 0;
+    while offset < len {
+        let start = match seek(file, SeekFrom::Data(offset)) {
+            Err(Errno::NXIO) => break,
+            result => result?,
+        };
+        offset = seek(file, SeekFrom::Hole(start))?;
+        data_bytes += offset.min(len).saturating_sub(start);
+    }
+    Ok(len - data_bytes)
 }
 
 pub(crate) fn space(dir: &Path) -> io::Result<FileSystemSpace> {

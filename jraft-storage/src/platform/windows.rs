@@ -81,6 +81,11 @@ pub fn allocated_bytes(file: &Metadata) -> u64 {
     file.len()
 }
 
+/// Returns the disk space that writing the first `len` bytes of a file would add.
+pub fn unallocated_bytes(file: &File, len: u64) -> io::Result<u64> {
+    Ok(len.saturating_sub(file.metadata()?.len()))
+}
+
 pub(crate) fn space(dir: &Path) -> io::Result<FileSystemSpace> {
     // Windows would also measure the volume of a path that does not exist.
     dir.metadata()?;

@@ -165,7 +165,8 @@ fn split_at_segments(offset: u64, len: usize) -> impl Iterator<Item = Range<usiz
     })
 }
 
-const fn page_position(offset: u64) -> u64 {
+/// Converts an offset of redb to one in the file.
+pub(super) const fn page_position(offset: u64) -> u64 {
     offset + (offset / SEGMENT_BYTES as u64 + 1) * PAGE_BYTES as u64
 }
 

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use jraft_core::internal::platform::private_file;
+use jraft_core::internal::platform::{allocated_bytes, private_file, unallocated_bytes};
 use redb::{CompactionMode, ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::DATA;
-use super::backend::{Backend, FileAccess};
+use super::backend::{Backend, FileAccess, page_position};
 use super::buffer::Buffer;
 
 type Slice = &'static [u8];
@@ -35,12 +35,26 @@ const ROW_OVERHEAD_BYTES: usize = 8;
 pub(super) const MAX_BATCH_ROWS: usize = 256;
 const MAX_BATCH_BYTES: usize = 64 << 10;
 
+/// The most that redb rewrites in one commit while it packs pages.
+const MAX_PACKED_BYTES: u64 = 1_000_000 * PAGE_BYTES;
+/// A compaction that would release less than this is not worth its pause.
+const MIN_RELEASED_BYTES: u64 = 1 << 20;
+
+/// A compaction in place for which the disk has enough space.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Compaction {
+    pub(super) mode: CompactionMode,
+    /// The size of the pages that are in use.
+    used_bytes: u64,
+}
+
 pub(super) fn open_or_create(path: &Path) -> io::Result<Arc<File>> {
     private_file().create(true).truncate(false).open(path).map(Arc::new)
 }
 
 pub(super) struct RowFile {
     redb: Arc<redb::Database>,
+    file: Arc<File>,
     access: Arc<FileAccess>,
     /// The size of all rows.
     pub(super) live_bytes: u64,
@@ -61,7 +75,7 @@ impl RowFile {
         with_redb(|| {
             let redb = redb::Builder::new()
                 .set_cache_size(usize::try_from(cache_bytes).unwrap_or(usize::MAX))
-                .create_with_backend(Backend::new(file, Arc::clone(&access))?)?;
+                .create_with_backend(Backend::new(Arc::clone(&file), Arc::clone(&access))?)?;
             let sizes = match redb.begin_read()?.open_table(SIZES) {
                 Err(redb::TableError::TableDoesNotExist(_)) => None,
                 table => table?.get(())?.map(|sizes| sizes.value()),
@@ -69,7 +83,7 @@ impl RowFile {
             let (live_bytes, peak_bytes, spare_bytes) = sizes.unwrap_or_default();
             let group_sizes = read_group_sizes(&redb)?;
             let redb = Arc::new(redb);
-            Ok(Self { redb, access, live_bytes, peak_bytes, spare_bytes, group_sizes })
+            Ok(Self { redb, file, access, live_bytes, peak_bytes, spare_bytes, group_sizes })
         })
     }
 
@@ -110,14 +124,52 @@ impl RowFile {
         })
     }
 
+    /// Returns the most thorough compaction that needs at most `free_bytes`. Reads the whole file.
+    ///
+    /// A compaction cannot be interrupted, and blocks the reads, so it must never run out of space.
+    /// It writes pages before it frees the old ones, always to the lowest free position. It thus
+    /// fills the start of the file, including its holes: up to the size of the pages in use if it
+    /// only moves them, and further by the size of the rows if it also packs them.
+    pub(super) fn plan_compaction(&mut self, free_bytes: u64) -> io::Result<Option<Compaction>> {
+        // This frees the pages that the last write has replaced.
+        self.write(&[])?;
+        let used_bytes = with_redb(|| {
+            let transaction = self.redb.begin_write()?;
+            let pages = transaction.stats()?.allocated_pages();
+            transaction.abort()?;
+            Ok(pages * PAGE_BYTES)
+        })?;
+        let fits = |end: u64| {
+            // The margin is for the branch pages, which are rewritten too.
+            let len = page_position(end + end / 64);
+            io::Result::Ok(unallocated_bytes(&self.file, len)? <= free_bytes)
+        };
+
+        let packed_bytes = self.group_sizes.values().sum::<u64>().min(MAX_PACKED_BYTES);
+        let has_free_pages = allocated_bytes(&self.file.metadata()?)
+            >= page_position(used_bytes) + MIN_RELEASED_BYTES;
+        let mode = if fits(used_bytes + packed_bytes)? {
+            CompactionMode::Maximum
+        } else if has_free_pages && fits(used_bytes)? {
+            CompactionMode::Balanced
+        } else {
+            return Ok(None);
+        };
+        Ok(Some(Compaction { mode, used_bytes }))
+    }
+
     /// Shrinks the file in place. Returns `false` if a view of it exists.
-    pub(super) fn try_compact(&mut self) -> io::Result<bool> {
+    pub(super) fn try_compact(&mut self, compaction: Compaction) -> io::Result<bool> {
         let Some(redb) = Arc::get_mut(&mut self.redb) else { return Ok(false) };
-        match redb.compact(CompactionMode::Maximum) {
+        match redb.compact(compaction.mode) {
             Err(redb::CompactionError::TransactionInProgress) => return Ok(false),
             result => result.map_err(io_error)?,
         };
-        self.peak_bytes = self.live_bytes;
+        self.peak_bytes = match compaction.mode {
+            CompactionMode::Maximum => self.live_bytes,
+            // The space of deleted rows remains in the pages that have others.
+            _ => self.peak_bytes.min(compaction.used_bytes).max(self.live_bytes),
+        };
         self.spare_bytes = 0;
         self.write(&[])?;
         Ok(true)
@@ -253,4 +305,56 @@ pub(super) struct Batch {
     pub(super) rows: VecDeque<Row>,
     /// Whether the range is known to have no further rows.
     pub(super) is_last: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// Returns a file with 3 MiB of rows in pages that are half full, and 2 MiB of free pages.
+    fn file_with_unused_space() -> RowFile {
+        let file = Arc::new(tempfile::tempfile().unwrap());
+        let mut file = RowFile::open(file, /* cache_bytes */ 64 * MIB, Arc::default()).unwrap();
+        let key = |number: u32| Bytes::from(format!("g\0{number:05}"));
+        let mut changes = [(); 3].map(|()| Buffer::default());
+        let [inserts, scattered_deletions, range_deletion] = &mut changes;
+        (0..8192).for_each(|number| inserts.set(key(number), Some(vec![1; 1000].into())));
+        (0..8192).step_by(2).for_each(|number| scattered_deletions.set(key(number), None));
+        range_deletion.clear(key(0)..key(2048));
+
+        file.write(&changes[..2]).unwrap();
+        let compaction = Compaction { mode: CompactionMode::Balanced, used_bytes: 0 };
+        assert!(file.try_compact(compaction).unwrap());
+        file.write(&changes[2..]).unwrap();
+        file
+    }
+
+    #[test]
+    fn compaction_takes_at_most_the_free_space() {
+        let mut modes = Vec::new();
+        for free_bytes in [MIB / 4, MIB, 2 * MIB, 4 * MIB] {
+            let mut file = file_with_unused_space();
+            let Some(compaction) = file.plan_compaction(free_bytes).unwrap() else { continue };
+            modes.push(compaction.mode);
+
+            let handle = Arc::clone(&file.file);
+            let file_bytes = || allocated_bytes(&handle.metadata().unwrap());
+            let old_bytes = file_bytes();
+            let mut max_bytes = old_bytes;
+            thread::scope(|scope| {
+                let compacting = scope.spawn(|| assert!(file.try_compact(compaction).unwrap()));
+                while !compacting.is_finished() {
+                    max_bytes = max_bytes.max(file_bytes());
+                }
+            });
+            assert!(max_bytes <= old_bytes + free_bytes, "{old_bytes} grew to {max_bytes}");
+            assert!(file_bytes() < old_bytes, "{compaction:?}");
+        }
+        assert_eq!(modes.last(), Some(&CompactionMode::Maximum));
+        assert!(modes.contains(&CompactionMode::Balanced), "{modes:?}");
+    }
 }

@@ -47,7 +47,9 @@
 //! been deleted, the thread copies the rest to a new file, while commands and reads continue. If
 //! the disk has no room for that copy, the file keeps its size, and the deleted rows count as free
 //! space. Only if commands are still rejected, as when another program has filled the disk, is the
-//! file compacted in place. That reads all of it, and commands and reads wait meanwhile.
+//! file compacted in place. That reads all of it, and commands and reads wait meanwhile. It starts
+//! only if it cannot run out of space. With little space, it therefore releases only whole pages,
+//! and does not merge those that are partly empty.
 //!
 //! No space is reused or released while an older [`View`] exists, in any group. A read is therefore
 //! interrupted about a second after the pages that were written since its start exceed the size of

@@ -32,6 +32,9 @@ const MIN_FLUSH_ROWS: u64 = 256;
 const COPY_STEP_BYTES: usize = 16 << 20;
 /// How long new reads are delayed so that the running ones can end before a compaction.
 const MAX_WAIT_FOR_VIEWS: Duration = Duration::from_millis(200);
+/// How long the disk must be low on space before a compaction in place starts. By then, the log has
+/// released its space, and a leader has handed over if another member has more.
+const MIN_LOW_SPACE_TIME: Duration = Duration::from_secs(3);
 /// The free space below which no compaction in place starts.
 const MIN_COMPACTION_SPACE_BYTES: u64 = 1 << 20;
 /// The space that a read may hold in a small database.
@@ -79,6 +82,7 @@ struct Writer {
     cache_bytes: u64,
     flushed_at: Instant,
     no_shrink_before: Instant,
+    low_on_space_since: Option<Instant>,
     /// The views of earlier flushes that may still be open, oldest first.
     old_views: Vec<OldView>,
     lock: DirLock,
@@ -114,6 +118,7 @@ impl Writer {
             cache_bytes,
             flushed_at: now,
             no_shrink_before: now,
+            low_on_space_since: None,
             old_views: Vec::new(),
             lock,
         };
@@ -237,13 +242,15 @@ impl Writer {
         let unused_bytes = deleted_bytes + spare_bytes;
         let held_bytes = self.held_bytes();
         self.location.set_reusable_bytes(unused_bytes.saturating_sub(held_bytes));
+        let started_at = Instant::now();
+        let space = self.disk_space()?;
+        let low_since = self.low_on_space_since.unwrap_or(started_at);
+        self.low_on_space_since = space.is_low.then_some(low_since);
         // An old view keeps a replaced file on the disk, and prevents a compaction in place.
         if held_bytes > 0 {
             return Ok(());
         }
 
-        let started_at = Instant::now();
-        let space = self.disk_space()?;
         let file_bytes = self.file_bytes()?;
         // Spare space grows again after a copy, so it is released only if that is necessary.
         let has_enough_to_release = if space.is_low {
@@ -260,24 +267,30 @@ impl Writer {
             return Ok(());
         }
 
-        // A compaction in place blocks the reads, and on a full disk it would wait for space.
-        let is_worth_blocking = (is_oversized || unused_bytes >= space.free_bytes)
+        // A compaction in place blocks the reads.
+        let is_worth_blocking = space.is_low
+            && started_at - low_since >= MIN_LOW_SPACE_TIME
+            && (is_oversized || unused_bytes >= space.free_bytes)
             && space.free_bytes >= MIN_COMPACTION_SPACE_BYTES;
         let has_room_for_copy = space.free_bytes > space.min_free_bytes + 2 * live_bytes;
         if has_room_for_copy && platform::CAN_REPLACE_OPEN_FILE {
             self.replace_with_copy(file_bytes)?;
-        } else if (has_room_for_copy || space.is_low && is_worth_blocking) && !self.is_closing() {
-            self.compact_in_place()?;
+        } else if (has_room_for_copy || is_worth_blocking) && !self.is_closing() {
+            self.compact_in_place(space.free_bytes)?;
         }
         self.no_shrink_before = Instant::now() + 4 * started_at.elapsed();
         Ok(())
     }
 
-    fn compact_in_place(&mut self) -> io::Result<()> {
+    fn compact_in_place(&mut self, free_bytes: u64) -> io::Result<()> {
+        // The rest is for the log meanwhile.
+        let Some(compaction) = self.file.plan_compaction(free_bytes / 4 * 3)? else {
+            return self.publish();
+        };
         let view = self.database.state.lock().file.take();
         drop(view);
         let deadline = Instant::now() + MAX_WAIT_FOR_VIEWS;
-        while !self.file.try_compact()? && Instant::now() < deadline {
+        while !self.file.try_compact(compaction)? && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(1));
         }
         self.publish()
