@@ -346,6 +346,7 @@ impl Wal {
     pub(crate) fn usage(&self) -> LogUsage {
         let mut usage = LogUsage::default();
         usage.disk_bytes = self.pool.disk_bytes();
+        usage.max_live_bytes = self.pool.max_live_bytes();
         usage.is_low_on_space = self.writer.lock().is_low_on_space();
         let groups = &self.shared.lock().groups;
         usage.groups = groups.by_number.len();

@@ -66,6 +66,8 @@ struct ReadySegments {
     previous_peak_live_bytes: u64,
     /// The total size of files that leaves the reserve of the disk free, as of the last tick.
     affordable_bytes: u64,
+    /// The reserve of the disk, as of the last tick.
+    reserve_bytes: u64,
     /// Number of calls of [`Pool::tick`].
     seconds: u64,
     /// See [`min_unused_files`].
@@ -123,6 +125,7 @@ impl Pool {
             peak_live_bytes: 0,
             previous_peak_live_bytes: 0,
             affordable_bytes: u64::MAX,
+            reserve_bytes: 0,
             seconds: 0,
             min_unused_files: 1,
             has_failed: false,
@@ -279,9 +282,9 @@ impl Pool {
     /// Measures the disk, and expires old peaks of the live entries. Must be called about once a
     /// second.
     pub(super) fn tick(&self) {
-        let affordable_bytes = self.affordable_bytes().unwrap_or(u64::MAX);
+        let measured = self.reserve_and_affordable_bytes().unwrap_or((0, u64::MAX));
         let mut ready = self.ready.lock();
-        ready.affordable_bytes = affordable_bytes;
+        (ready.reserve_bytes, ready.affordable_bytes) = measured;
         ready.seconds += 1;
         if ready.seconds.is_multiple_of(PEAK_PERIOD_SECONDS) {
             ready.previous_peak_live_bytes = ready.peak_live_bytes;
@@ -289,12 +292,21 @@ impl Pool {
         }
     }
 
-    fn affordable_bytes(&self) -> Option<u64> {
+    /// Implements `LogUsage::max_live_bytes`. A database may take half of the reserve, and the log
+    /// needs some of the rest for the unused parts of its segments.
+    pub(super) fn max_live_bytes(&self) -> Option<u64> {
+        let disk_bytes = self.disk_bytes();
+        let ready = self.ready.lock();
+        (disk_bytes > ready.affordable_bytes).then_some(ready.reserve_bytes / 4)
+    }
+
+    fn reserve_and_affordable_bytes(&self) -> Option<(u64, u64)> {
         let space = self.disk.space(&self.dir).ok()?;
         let reserve = space.reserve_bytes(self.options.min_free_disk_bytes);
         // The margin lets a database grow while spares are deleted.
         let kept_bytes = reserve.saturating_add(reserve / 4);
-        (reserve > 0).then(|| (self.disk_bytes() + space.free_bytes).saturating_sub(kept_bytes))
+        let affordable_bytes = (self.disk_bytes() + space.free_bytes).saturating_sub(kept_bytes);
+        (reserve > 0).then_some((reserve, affordable_bytes))
     }
 
     /// Returns the total size of files that the live entries justify.

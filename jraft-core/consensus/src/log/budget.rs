@@ -5,9 +5,13 @@
 //! share, to which it compacts its log (`snapshot::compaction`). That takes time, so
 //! backpressure begins only when the log exceeds the budget by a margin
 //! (`health::full_disk`).
+//!
+//! A disk that is close to its reserve limits the log too, even if it has only one group. The log
+//! thus releases its space before commands are rejected for lack of it.
 
 use jraft_spi::NodeOptions;
 use jraft_spi::sim::threshold;
+use jraft_spi::storage::LogUsage;
 
 /// The minimum share. A smaller one would cause very frequent snapshots.
 const MIN_SHARE_BYTES: u64 = 4 << 20;
@@ -43,22 +47,38 @@ impl LogBudget {
         }
     }
 
+    /// Returns a group's share of a log, or `None` if neither the budget nor the disk limits it.
+    pub fn share_of(self, usage: &LogUsage) -> Option<LogShare> {
+        let share = self.share(usage.groups, usage.live_bytes);
+        let Some(max_bytes) = usage.max_live_bytes.filter(|max| usage.live_bytes > *max) else {
+            return share;
+        };
+        let bytes = equal_share(max_bytes, usage.groups);
+        Some(match share {
+            Some(share) => LogShare { bytes: share.bytes.min(bytes), ..share },
+            // Whether a disk rejects commands, or gives up a peer, is for `health::low_space`.
+            None => LogShare { bytes, limits_peers: false, is_exhausted: false },
+        })
+    }
+
     /// Returns a group's share of a log in which `groups` groups store `live_bytes` of entries, or
     /// `None` if the log is within the budget or has only one group.
-    #[inline]
-    pub fn share(self, groups: usize, live_bytes: u64) -> Option<LogShare> {
+    fn share(self, groups: usize, live_bytes: u64) -> Option<LogShare> {
         if groups <= 1 || live_bytes <= self.dir_bytes {
             return None;
         }
         let excess_bytes = live_bytes - self.dir_bytes;
-        let min_share = threshold("min_log_share_bytes", MIN_SHARE_BYTES);
         let margin = (self.dir_bytes / 4).max(threshold("min_log_margin_bytes", MIN_MARGIN_BYTES));
         Some(LogShare {
-            bytes: (self.dir_bytes / groups as u64).max(min_share),
+            bytes: equal_share(self.dir_bytes, groups),
             limits_peers: excess_bytes > self.peer_bytes,
             is_exhausted: excess_bytes > margin,
         })
     }
+}
+
+fn equal_share(bytes: u64, groups: usize) -> u64 {
+    (bytes / groups.max(1) as u64).max(threshold("min_log_share_bytes", MIN_SHARE_BYTES))
 }
 
 impl LogShare {

@@ -314,6 +314,9 @@ pub struct LogUsage {
     /// Whether appends will soon fail with [`StorageError::Full`]. A leader then stops accepting
     /// commands, so that the rest is left for votes and for the first entry of a new leader.
     pub is_low_on_space: bool,
+    /// The size in bytes to which the groups should compact their entries, because the disk is
+    /// close to its reserve. `None` while it has more space.
+    pub max_live_bytes: Option<u64>,
 }
 
 /// The writer for one group's log and metadata. Operations must take effect in call order.

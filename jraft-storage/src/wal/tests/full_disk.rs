@@ -106,6 +106,11 @@ fn spares_are_deleted_when_the_disk_nears_its_reserve() {
 
     disk.set_capacity(Some(105 * SMALL_SEGMENT));
     assert_eq!(segments_after_maintenance(), 3);
+    assert_eq!(engine.usage().max_live_bytes, Some(25 * SMALL_SEGMENT));
+
+    disk.set_capacity(None);
+    engine.maintain().unwrap();
+    assert_eq!(engine.usage().max_live_bytes, None);
 }
 
 /// If the disk fills up during an append that spans segments, a prefix of the entries is appended.

@@ -135,9 +135,25 @@ fn corrupt_entry_is_reported_only_to_its_group() {
 /// The budget is 100 MiB, and another 10 MiB for lagging peers.
 #[test]
 fn reports_share_when_it_changes() {
+    let usages = [(1, 900), (4, 100), (4, 101), (4, 102), (50, 111), (50, 99)];
+    let shares = reported_shares(&usages, /* max_live_mib */ None);
+    assert_eq!(shares, [Some((25, false)), Some((4, true)), None]);
+}
+
+#[test]
+fn disk_near_its_reserve_limits_even_one_group() {
+    let usages = [(1, 40), (1, 41), (4, 41), (4, 111), (4, 39)];
+    let shares = reported_shares(&usages, /* max_live_mib */ Some(40));
+    assert_eq!(shares, [Some((40, false)), Some((10, false)), Some((10, true)), None]);
+}
+
+/// Takes the number of groups and their MiB at each maintenance. Returns the MiB of each share that
+/// a group receives, and whether it limits the peers.
+fn reported_shares(usages: &[(usize, u64)], max_live_mib: Option<u64>) -> Vec<Option<(u64, bool)>> {
     let engine = SlowEngine::default();
+    engine.0.lock().usage.max_live_bytes = max_live_mib.map(|mib| mib << 20);
     let (mut worker, inboxes) = worker_with_groups(&engine, 1, /* sync */ true);
-    for (groups, live_mib) in [(1, 900), (4, 100), (4, 101), (4, 102), (50, 111), (50, 99)] {
+    for &(groups, live_mib) in usages {
         let mut state = engine.0.lock();
         (state.usage.groups, state.usage.live_bytes) = (groups, live_mib << 20);
         drop(state);
@@ -147,6 +163,5 @@ fn reports_share_when_it_changes() {
         Event::LogShare(share) => share.map(|share| (share.bytes >> 20, share.limits_peers)),
         event => panic!("unexpected event: {event:?}"),
     };
-    let shares: Vec<_> = inboxes[0].inspect(|events| events.iter().map(describe).collect());
-    assert_eq!(shares, [Some((25, false)), Some((4, true)), None]);
+    inboxes[0].inspect(|events| events.iter().map(describe).collect())
 }
