@@ -24,6 +24,10 @@ use crate::state_machine::{DATABASE_FILE, Position};
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::worker::storage_error_status;
 
+/// After this many downloads that should have fitted beside the old database, the next replaces it.
+/// The stream may be larger than announced, whereas a shortage of space is often brief.
+const MAX_OVERFLOWED_COPIES: u64 = 3;
+
 /// A database that is being downloaded, until the FSM worker takes it.
 pub(crate) struct PendingImport {
     pub(super) job_id: JobId,
@@ -100,7 +104,7 @@ impl<'a> StreamReceiver<'a> {
         if self.worker.database_disk.get().is_none_or(|disk| disk.has_room()) {
             return self.worker.pause_after(len).map_err(|error| receive_error(&error));
         }
-        self.worker.has_copy_overflowed.store(true, Ordering::Relaxed);
+        self.worker.overflowed_copies.fetch_add(1, Ordering::Relaxed);
         Err(receive_error(&io::Error::other("it does not fit beside the old database")))
     }
 
@@ -114,7 +118,7 @@ impl<'a> StreamReceiver<'a> {
             let cancelled = |_| Status::new(RaftError::ECANCELED, "the import was cancelled");
             import_result.await.map_err(cancelled)??;
         }
-        self.worker.has_copy_overflowed.store(false, Ordering::Relaxed);
+        self.worker.overflowed_copies.store(0, Ordering::Relaxed);
         self.draft.seal(&self.table).map_err(|error| storage_error_status(&error))?;
         Ok(Draft { table: self.table, files: self.draft })
     }
@@ -211,7 +215,7 @@ impl SnapshotThread {
         let copy_bytes = expected_stream_bytes(table)?;
         let growth_bytes = copy_bytes.saturating_sub(self.state_bytes()?);
         let claim = Claim::new(AtomicU64::new(copy_bytes.saturating_add(growth_bytes)));
-        let fits = !self.has_copy_overflowed.load(Ordering::Relaxed)
+        let fits = self.overflowed_copies.load(Ordering::Relaxed) < MAX_OVERFLOWED_COPIES
             && disk.fits_into(draft.dir()?, copy_bytes)
             && disk.try_claim(&claim);
         fits.then_some(claim)

@@ -36,7 +36,7 @@ use super::snapshot::throttle::{RateLimit, Throttle};
 use super::thread::{Work, Worker, WorkerThread};
 use super::{Inbox, storage_error_status};
 use crate::state_machine::{SaveSnapshot, SnapshotWriter};
-use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::{Mutex, Notify};
 
 /// A command for the snapshot worker.
@@ -91,8 +91,8 @@ pub(crate) struct SnapshotThread {
     pub(crate) database_disk: OnceLock<Arc<dyn DatabaseDisk>>,
     /// The size of that database, once it has been measured.
     pub(crate) database_bytes: Mutex<Option<u64>>,
-    /// Whether a download was larger than announced, so that the next must replace the database.
-    has_copy_overflowed: AtomicBool,
+    /// How many downloads in a row have run out of space beside the old database.
+    overflowed_copies: AtomicU64,
     /// Dropping it unblocks the download.
     pending_import: Mutex<Option<Box<PendingImport>>>,
     /// Slows snapshot I/O while the log is busy.
@@ -114,7 +114,7 @@ impl SnapshotThread {
             saves: Saves::new(Arc::clone(&env.clock)),
             database_disk: OnceLock::new(),
             database_bytes: Mutex::default(),
-            has_copy_overflowed: AtomicBool::new(false),
+            overflowed_copies: AtomicU64::new(0),
             pending_import: Mutex::default(),
             throttle: Mutex::default(),
         });
