@@ -10,15 +10,18 @@ use jraft_core::{Node, RaftError, Runtime, block_on};
 use jraft_storage::sim_disk::SimDisk;
 
 use crate::backups::{LARGE_BYTES, assert_has_no_copy, restore};
-use crate::groups::runtime;
-use crate::notes::{Cluster, Command, ORIGINAL, Table, add, on_each_table, put};
+use crate::groups::{runtime, start};
+use crate::notes::{Cluster, Command, Notes, ORIGINAL, Table, add, on_each_table, put};
 use crate::support::{MIB, assert_contains, used_bytes, wait_until};
 
 on_each_table!(
     export_closes_its_view_while_backup_is_stalled,
     backup_fails_before_a_write_does,
+    repair_takes_the_space_of_a_spilled_backup,
     receiver_keeps_its_database_until_it_has_the_new_one,
 );
+
+const RESERVE_BYTES: u64 = 1 << 30;
 
 /// Takes a backup into the directory 9, which stalls after its first chunk while `stall` runs.
 fn back_up_with_stall(cluster: &Cluster, stall: impl FnOnce()) -> Result<(), BackupError> {
@@ -69,10 +72,9 @@ fn export_closes_its_view_while_backup_is_stalled<S: Table>() {
     assert!(restore::<S, 1>(&cluster.data_dir(9)).contents() == contents);
 }
 
-fn backup_fails_before_a_write_does<S: Table>() {
-    const RESERVE_BYTES: u64 = 1 << 30;
-    let mut cluster = Cluster::stopped("a:1");
-    // The store measures this disk, although its files are elsewhere.
+/// Starts member 0 on a disk of twice the reserve. The store measures that disk, although its files
+/// are elsewhere.
+fn start_on_simulated_disk<S: Table>(cluster: &mut Cluster) -> SimDisk {
     let disk = SimDisk::new(1);
     disk.set_capacity(Some(2 * RESERVE_BYTES));
     let mut options = RuntimeOptions::default();
@@ -81,6 +83,12 @@ fn backup_fails_before_a_write_does<S: Table>() {
     let host = Runtime::builder().in_memory(&cluster.network).disk(Arc::new(disk.clone()));
     let builder = cluster.builder(0).runtime(&host.options(options).build().unwrap());
     cluster.start_with::<S, 1, ORIGINAL>(0, builder);
+    disk
+}
+
+fn backup_fails_before_a_write_does<S: Table>() {
+    let mut cluster = Cluster::stopped("a:1");
+    let disk = start_on_simulated_disk::<S>(&mut cluster);
     let leader = cluster.member(0);
     leader.propose(Command::Fill(LARGE_BYTES)).unwrap();
 
@@ -93,12 +101,40 @@ fn backup_fails_before_a_write_does<S: Table>() {
         });
         leader.propose(add("while the space is released")).unwrap();
     };
-    let Err(BackupError::Remote(error)) = back_up_with_stall(&cluster, stall) else {
-        panic!("the leader must end the backup");
-    };
+    assert_ended_for_space(back_up_with_stall(&cluster, stall));
+    assert!(used_bytes(&cluster.data_dir(9)) < MIB);
+}
+
+fn assert_ended_for_space(result: Result<(), BackupError>) {
+    let Err(BackupError::Remote(error)) = result else { panic!("the leader must end the backup") };
     assert!(error.is(RaftError::ENOSPC), "{error}");
     assert_contains(error, "the clients need the disk space");
-    assert!(used_bytes(&cluster.data_dir(9)) < MIB);
+}
+
+fn repair_takes_the_space_of_a_spilled_backup<S: Table>() {
+    let mut cluster = Cluster::stopped("a:1,b:1,c:1");
+    let disk = start_on_simulated_disk::<S>(&mut cluster);
+    cluster.start::<S, 1, ORIGINAL>(&[1, 2]);
+    cluster.make_leader(0);
+    cluster.member(0).propose(Command::Fill(LARGE_BYTES)).unwrap();
+    cluster.contents();
+    cluster.stop(&[2]);
+    std::fs::remove_dir_all(cluster.data_dir(2).join("database")).unwrap();
+
+    let leader = cluster.member(0).node();
+    let stall = || {
+        wait_until(|| !transfer_of(leader).unwrap().holds_view);
+        // The clients still have their reserve, but no further transfer can spill.
+        let other_bytes = RESERVE_BYTES - RESERVE_BYTES / 10;
+        disk.set_external_files(BTreeMap::from([("/other".into(), other_bytes)]));
+        let slow = cluster.builder(2).configure(|options| {
+            options.raft.snapshot_bytes_per_sec = MIB / 16;
+        });
+        let _receiver = start::<Notes<S, 1, ORIGINAL>>(slow);
+        let is_backup = |transfer: &TransferReport| transfer.kind == TransferKind::Backup;
+        wait_until(|| !leader.report().transfers.iter().any(is_backup));
+    };
+    assert_ended_for_space(back_up_with_stall(&cluster, stall));
 }
 
 fn receiver_keeps_its_database_until_it_has_the_new_one<S: Table>() {

@@ -52,7 +52,7 @@ impl NodeImpl {
             let mut spills = spills.0.lock();
             let shared = spills.iter().filter_map(Weak::upgrade).find(|spill| spill.is_on(disk));
             shared.unwrap_or_else(|| {
-                let spill = Spill::new(&self.env, disk);
+                let spill = Spill::new(&self.env, disk, recipient);
                 spills.push(Arc::downgrade(&spill));
                 spill
             })

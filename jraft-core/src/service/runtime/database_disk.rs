@@ -7,6 +7,8 @@
 //! 2. Transfers may use a quarter of the reserve before the disk counts as low, because the space
 //!    that they hold returns. This lasts for a while after their end, until the store has noticed.
 //! 3. Once half of that is used, the backups are ended, which frees their space.
+//! 4. They are also ended if a repair could spill without them. Its view would otherwise grow until
+//!    commands are rejected, and by then it would no longer fit.
 
 use std::any::Any;
 use std::io;
@@ -44,6 +46,8 @@ pub(super) struct Directory {
     is_low_on_space: AtomicBool,
     reusable_bytes: AtomicU64,
     claims: Mutex<Vec<Weak<AtomicU64>>>,
+    /// The smallest claim of a repair that has not fitted since the last check, or `u64::MAX`.
+    requested_bytes: AtomicU64,
     /// Each transfer that holds space has a clone.
     transfers: Arc<()>,
     /// For how many more checks the space of a transfer that has ended may still be held.
@@ -87,6 +91,7 @@ impl Directory {
             is_low_on_space: AtomicBool::new(false),
             reusable_bytes: AtomicU64::new(0),
             claims: Mutex::default(),
+            requested_bytes: AtomicU64::new(u64::MAX),
             transfers: Arc::default(),
             checks_to_release: AtomicU64::new(0),
             monitored: Mutex::default(),
@@ -178,6 +183,21 @@ impl Directory {
         Ok(space)
     }
 
+    fn end_backups_if_repair_needs_space(&self) {
+        let requested_bytes = self.requested_bytes.swap(u64::MAX, Ordering::Relaxed);
+        if requested_bytes == u64::MAX {
+            return;
+        }
+        let monitored = self.monitored.lock().clone().unwrap_or_default();
+        let nodes = monitored.iter().filter_map(Monitored::running_node);
+        let workers: Vec<_> = nodes.filter_map(|node| node.storage.snapshots.clone()).collect();
+        let spilled_bytes: u64 =
+            workers.iter().map(|worker| worker.saves.spilled_backup_bytes()).sum();
+        if spilled_bytes > 0 && requested_bytes <= claimable(self.spare_bytes() + spilled_bytes) {
+            workers.iter().for_each(|worker| worker.saves.end_backups());
+        }
+    }
+
     async fn run_monitor(self: Arc<Self>, env: Env) {
         for check in 0_u64.. {
             // A check can create the ballast, so none may follow the shutdown of the last node.
@@ -189,6 +209,7 @@ impl Directory {
             let remaining = if self.has_transfer() { CHECKS_TO_RELEASE } else { remaining };
             self.checks_to_release.store(remaining, Ordering::Relaxed);
             let free_bytes = self.check_space().map_or(0, |space| space.free_bytes);
+            self.end_backups_if_repair_needs_space();
             if check.is_multiple_of(CHECKS_PER_MAINTENANCE) {
                 let Some(running) = self.retain_running() else { return };
                 let used_bytes = self.files.used_bytes(&*self.disk);
@@ -241,12 +262,15 @@ impl DatabaseDisk for Directory {
         }
         let all = claims.iter().filter_map(Weak::upgrade).chain([Arc::clone(claim)]);
         let bytes = all.map(|claim| claim.load(Ordering::Relaxed)).fold(0, u64::saturating_add);
-        // The rest is for the writes of the clients meanwhile.
-        let fits = bytes <= spare_bytes - spare_bytes / 4;
+        let fits = bytes <= claimable(spare_bytes);
         if fits {
             claims.push(Arc::downgrade(claim));
         }
         fits
+    }
+
+    fn request_space_for_repair(&self, bytes: u64) {
+        self.requested_bytes.fetch_min(bytes, Ordering::Relaxed);
     }
 
     fn has_room(&self) -> bool {
@@ -267,6 +291,12 @@ impl DatabaseDisk for Directory {
     fn track_transfer(&self) -> Arc<()> {
         Arc::clone(&self.transfers)
     }
+}
+
+/// Returns the part of the spare space that can be claimed. The rest is for the writes of the
+/// clients meanwhile.
+const fn claimable(spare_bytes: u64) -> u64 {
+    spare_bytes - spare_bytes / 4
 }
 
 impl SpillFile for jraft_storage::SpillFile {

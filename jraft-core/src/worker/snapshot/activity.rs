@@ -109,6 +109,14 @@ impl Saves {
         }
     }
 
+    /// Returns the space that the spill files of the backups take.
+    #[cfg(feature = "wal")]
+    pub(crate) fn spilled_backup_bytes(&self) -> u64 {
+        let mut exports = self.exports();
+        exports.retain(|export| export.recipient == Recipient::Backup && export.is_open());
+        exports.iter().map(|export| export.progress.lock().spilled_bytes).sum()
+    }
+
     /// Ends the backups, because the clients need the space that they hold.
     #[cfg(feature = "wal")]
     pub(crate) fn end_backups(&self) {

@@ -68,7 +68,7 @@ pub(super) struct Progress {
     /// An estimate until the task has ended.
     total_bytes: u64,
     pub(super) written_bytes: u64,
-    spilled_bytes: u64,
+    pub(super) spilled_bytes: u64,
     sent_bytes: u64,
     holds_view: bool,
     /// The free space at which the export is aborted. Set once the disk is low on space.

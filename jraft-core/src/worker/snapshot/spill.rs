@@ -17,6 +17,7 @@ use bytes::Bytes;
 use jraft_spi::env::{BoxFuture, Env, MonoTime, SpawnTarget};
 use tokio::sync::oneshot;
 
+use super::export::Recipient;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The age from which a transfer spills. One that ends sooner is faster without a file, and its
@@ -30,6 +31,10 @@ pub(crate) trait DatabaseDisk: Send + Sync {
     /// Sets `claim` aside, unless that much does not fit beside the clients and the other claims.
     /// Returns whether it is set aside, which lasts until it is dropped.
     fn try_claim(&self, claim: &Claim) -> bool;
+
+    /// Reports that a repair could not set `bytes` aside. The backups are ended soon, if their
+    /// spill files take that space. Does not block.
+    fn request_space_for_repair(&self, bytes: u64);
 
     /// Returns whether a transfer can write more, and still leave the clients their space.
     fn has_room(&self) -> bool;
@@ -57,6 +62,7 @@ pub(crate) trait SpillFile: Send + Sync {
 pub(crate) struct Spill {
     env: Env,
     disk: Arc<dyn DatabaseDisk>,
+    recipient: Recipient,
     not_before: MonoTime,
     /// The estimated bytes that the exports have yet to produce.
     remaining_bytes: Claim,
@@ -75,10 +81,11 @@ pub(super) struct Extent {
 }
 
 impl Spill {
-    pub(crate) fn new(env: &Env, disk: &Arc<dyn DatabaseDisk>) -> Arc<Self> {
+    pub(crate) fn new(env: &Env, disk: &Arc<dyn DatabaseDisk>, recipient: Recipient) -> Arc<Self> {
         Arc::new(Self {
             env: env.clone(),
             disk: Arc::clone(disk),
+            recipient,
             not_before: env.clock.now() + SPILL_DELAY,
             remaining_bytes: Claim::default(),
             file: OnceLock::new(),
@@ -115,10 +122,14 @@ impl Spill {
     }
 
     fn can_write(&self) -> bool {
-        self.env.clock.now() >= self.not_before
-            && !self.has_failed.load(Ordering::Relaxed)
-            && self.disk.has_room()
-            && self.disk.try_claim(&self.remaining_bytes)
+        if self.env.clock.now() < self.not_before || self.has_failed.load(Ordering::Relaxed) {
+            return false;
+        }
+        let fits = self.disk.has_room() && self.disk.try_claim(&self.remaining_bytes);
+        if !fits && self.recipient == Recipient::Peer {
+            self.disk.request_space_for_repair(self.remaining_bytes.load(Ordering::Relaxed));
+        }
+        fits
     }
 
     fn append(&self, frame: &[u8]) -> io::Result<Extent> {
