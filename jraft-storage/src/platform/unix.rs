@@ -67,8 +67,8 @@ pub fn allocated_bytes(file: &Metadata) -> u64 {
     file.blocks() * 512
 }
 
-/// Returns the disk space that writing the first `len` bytes of a file would add: that of its holes,
-/// and of what lies beyond its end. Moves the file's cursor, which no caller uses.
+/// Returns the disk space that writing the first `len` bytes of a file would add: that of its
+/// holes, and of what lies beyond its end. Moves the file's cursor, which no caller uses.
 pub fn unallocated_bytes(file: &File, len: u64) -> io::Result<u64> {
     let mut data_bytes = 0;
     let mut offset = 0;

@@ -64,10 +64,8 @@ struct ReadySegments {
     peak_live_bytes: u64,
     /// The same for the previous period.
     previous_peak_live_bytes: u64,
-    /// The total size of files that leaves the reserve of the disk free, as of the last tick.
-    affordable_bytes: u64,
-    /// The reserve of the disk, as of the last tick.
-    reserve_bytes: u64,
+    /// As of the last tick. `None` if the disk has no reserve, or cannot be measured.
+    disk_limit: Option<DiskLimit>,
     /// Number of calls of [`Pool::tick`].
     seconds: u64,
     /// See [`min_unused_files`].
@@ -75,6 +73,14 @@ struct ReadySegments {
     /// Set when a step has failed, for example on a full disk. Suspends the zero-filling of new
     /// files until the writer takes another segment.
     has_failed: bool,
+}
+
+/// How much space the disk leaves to the log.
+#[derive(Clone, Copy)]
+struct DiskLimit {
+    reserve_bytes: u64,
+    /// The total size of files that leaves the reserve free.
+    affordable_bytes: u64,
 }
 
 /// Files that are not part of the log.
@@ -124,8 +130,7 @@ impl Pool {
             spare_bytes: spares.len() as u64 * options.segment_bytes,
             peak_live_bytes: 0,
             previous_peak_live_bytes: 0,
-            affordable_bytes: u64::MAX,
-            reserve_bytes: 0,
+            disk_limit: None,
             seconds: 0,
             min_unused_files: 1,
             has_failed: false,
@@ -282,9 +287,9 @@ impl Pool {
     /// Measures the disk, and expires old peaks of the live entries. Must be called about once a
     /// second.
     pub(super) fn tick(&self) {
-        let measured = self.reserve_and_affordable_bytes().unwrap_or((0, u64::MAX));
+        let disk_limit = self.measure_disk();
         let mut ready = self.ready.lock();
-        (ready.reserve_bytes, ready.affordable_bytes) = measured;
+        ready.disk_limit = disk_limit;
         ready.seconds += 1;
         if ready.seconds.is_multiple_of(PEAK_PERIOD_SECONDS) {
             ready.previous_peak_live_bytes = ready.peak_live_bytes;
@@ -295,18 +300,17 @@ impl Pool {
     /// Implements `LogUsage::max_live_bytes`. A database may take half of the reserve, and the log
     /// needs some of the rest for the unused parts of its segments.
     pub(super) fn max_live_bytes(&self) -> Option<u64> {
-        let disk_bytes = self.disk_bytes();
-        let ready = self.ready.lock();
-        (disk_bytes > ready.affordable_bytes).then_some(ready.reserve_bytes / 4)
+        let limit = self.ready.lock().disk_limit?;
+        (self.disk_bytes() > limit.affordable_bytes).then_some(limit.reserve_bytes / 4)
     }
 
-    fn reserve_and_affordable_bytes(&self) -> Option<(u64, u64)> {
+    fn measure_disk(&self) -> Option<DiskLimit> {
         let space = self.disk.space(&self.dir).ok()?;
         let reserve = space.reserve_bytes(self.options.min_free_disk_bytes);
         // The margin lets a database grow while spares are deleted.
         let kept_bytes = reserve.saturating_add(reserve / 4);
         let affordable_bytes = (self.disk_bytes() + space.free_bytes).saturating_sub(kept_bytes);
-        (reserve > 0).then_some((reserve, affordable_bytes))
+        (reserve > 0).then_some(DiskLimit { reserve_bytes: reserve, affordable_bytes })
     }
 
     /// Returns the total size of files that the live entries justify.
@@ -320,7 +324,8 @@ impl Pool {
 
     /// Returns the total size of files above which only [`min_unused_files`] are kept.
     fn max_total_bytes(&self, ready: &ReadySegments) -> u64 {
-        self.justified_bytes(ready).min(self.options.max_total_bytes()).min(ready.affordable_bytes)
+        let affordable_bytes = ready.disk_limit.map_or(u64::MAX, |limit| limit.affordable_bytes);
+        self.justified_bytes(ready).min(self.options.max_total_bytes()).min(affordable_bytes)
     }
 
     /// Returns whether the files exceed [`Self::max_total_bytes`].

@@ -11,7 +11,6 @@
 
 use jraft_spi::NodeOptions;
 use jraft_spi::sim::threshold;
-use jraft_spi::storage::LogUsage;
 
 /// The minimum share. A smaller one would cause very frequent snapshots.
 const MIN_SHARE_BYTES: u64 = 4 << 20;
@@ -27,7 +26,7 @@ pub struct LogBudget {
     pub peer_bytes: u64,
 }
 
-/// The limit for one group while its log is over budget.
+/// The limit for one group while its log is over budget, or too large for its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogShare {
     /// The size to which the group must compact its entries.
@@ -47,13 +46,17 @@ impl LogBudget {
         }
     }
 
-    /// Returns a group's share of a log, or `None` if neither the budget nor the disk limits it.
-    pub fn share_of(self, usage: &LogUsage) -> Option<LogShare> {
-        let share = self.share(usage.groups, usage.live_bytes);
-        let Some(max_bytes) = usage.max_live_bytes.filter(|max| usage.live_bytes > *max) else {
-            return share;
-        };
-        let bytes = equal_share(max_bytes, usage.groups);
+    /// Returns a group's share of a log in which `groups` groups store `live_bytes` of entries, or
+    /// `None` if the log is within the budget, and within the `disk_limit` that its engine reports.
+    pub fn share(
+        self,
+        groups: usize,
+        live_bytes: u64,
+        disk_limit: Option<u64>,
+    ) -> Option<LogShare> {
+        let share = self.share_of_budget(groups, live_bytes);
+        let Some(disk_limit) = disk_limit.filter(|limit| live_bytes > *limit) else { return share };
+        let bytes = equal_share(disk_limit, groups);
         Some(match share {
             Some(share) => LogShare { bytes: share.bytes.min(bytes), ..share },
             // Whether a disk rejects commands, or gives up a peer, is for `health::low_space`.
@@ -61,9 +64,8 @@ impl LogBudget {
         })
     }
 
-    /// Returns a group's share of a log in which `groups` groups store `live_bytes` of entries, or
-    /// `None` if the log is within the budget or has only one group.
-    fn share(self, groups: usize, live_bytes: u64) -> Option<LogShare> {
+    /// Returns `None` if the log is within the budget or has only one group.
+    fn share_of_budget(self, groups: usize, live_bytes: u64) -> Option<LogShare> {
         if groups <= 1 || live_bytes <= self.dir_bytes {
             return None;
         }

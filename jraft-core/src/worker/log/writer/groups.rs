@@ -123,7 +123,7 @@ impl LogWorker {
         let usage = self.engine.usage();
         self.report_low_space(usage.is_low_on_space);
         for group in self.groups.values_mut().filter(|group| group.inbox.is_some()) {
-            let share = group.budget.share_of(&usage);
+            let share = group.budget.share(usage.groups, usage.live_bytes, usage.max_live_bytes);
             if group.share != share {
                 group.share = share;
                 group.notify(Event::LogShare(share));
