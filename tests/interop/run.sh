@@ -245,8 +245,9 @@ test_transfers() { # KIND KIND KIND: transfers leadership between the implementa
 # When a connection closes, SOFAJRaft drops the pending responses to that sender in all groups, also
 # those to requests on its other connections.
 test_shared() { # several groups share the connections to one Java process
-  # The load lasts until `stop_load`. Its rate must not saturate a JVM that has just started.
-  kinds=(rust rust java) data=$(new_dir shared) pid=() killed_mask=0 seconds=3600 extra_args=(--rate 100)
+  kinds=(rust rust java) data=$(new_dir shared) pid=() killed_mask=0 seconds=3600
+  # The load lasts until the trigger exists. Its rate must not saturate a JVM that has just started.
+  extra_args=(--rate 100 --stop-trigger "$data/stop")
   local group group_count=9 names=(interop interop-{1..8}) i
   log "SOFAJRaft $version: $group_count groups in processes of ${kinds[*]}"
   for i in 0 1 2; do start "$i"; done
@@ -257,7 +258,11 @@ test_shared() { # several groups share the connections to one Java process
     find_leader
     check_reads "${kinds[$leader]}"
   done
-  stop_load "${names[@]}"
+  kill_member 0 "to restart it under load"
+  start 0
+  wait_for "the restarted process catches up" is_caught_up 0 1
+  for group in "${names[@]}"; do transfer_to 0; done
+  touch "$data/stop"
   wait_for_convergence
   stop_all TERM
   compare_digests
@@ -278,13 +283,6 @@ close_connections() { # makes the Java process close its connections, after whic
     log "  $connections connections; all groups have caught up after $((SECONDS - start)) s"
     [ "${connections##* }" -lt "$group_count" ] || fail "the groups do not share their connections"
   done
-}
-stop_load() { # GROUP...: makes a process without a load the leader of these groups
-  local group seconds=0
-  kill_member 0 "to restart it without a load"
-  start 0
-  wait_for "the restarted process catches up" is_caught_up 0 1
-  for group; do transfer_to 0; done
 }
 test_commands() { # changes the membership of a Rust group with Java's CliService
   data=$(new_dir commands) pid=()

@@ -71,6 +71,9 @@ pub(crate) struct BenchArgs {
     /// measurement also lasts until a proposal has committed during a snapshot
     #[arg(long, value_name = "N", conflicts_with = "seconds", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) commits: Option<u64>,
+    /// End the measurement early once this file exists
+    #[arg(long, value_name = "FILE")]
+    pub(crate) stop_trigger: Option<PathBuf>,
     /// Maximum number of proposals in flight
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) inflight: u32,

@@ -73,7 +73,11 @@ impl Load {
         real_time::sleep(Duration::from_secs(args.warmup)).await;
         let (started, fsyncs_before) = (real_time::now(), node.metrics().log.fsyncs);
         measurements.is_recording.store(true, Ordering::SeqCst);
-        measurements.wait_for_end(args).await;
+        tokio::select! {
+            biased;
+            () = measurements.wait_for_end(args) => {}
+            () = wait_for_stop_trigger(args) => {}
+        }
         measurements.is_recording.store(false, Ordering::SeqCst);
         let (seconds, fsyncs) =
             (started.elapsed().as_secs_f64(), node.metrics().log.fsyncs - fsyncs_before);
@@ -94,6 +98,16 @@ impl Load {
             payload: args.payload,
             fsyncs,
         })
+    }
+}
+
+/// Waits until the file that `--stop-trigger` names exists, or forever without that argument.
+async fn wait_for_stop_trigger(args: &BenchArgs) {
+    let Some(trigger) = &args.stop_trigger else {
+        return std::future::pending().await;
+    };
+    while !trigger.exists() {
+        real_time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -150,7 +164,7 @@ impl Measurements {
         while self.latency.count() < commits
             || (saves_snapshots && self.latency_during_snapshot.count() == 0)
         {
-            real_time::sleep(COMMIT_POLL_INTERVAL).await;
+            real_time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -175,8 +189,8 @@ impl Measurements {
     }
 }
 
-/// How often the commits are counted, if the measurement ends after a number of them.
-const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How often to check whether a measurement has enough commits, or whether its trigger exists.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The pause after a rejected operation. Rejections return immediately, so without a pause the
 /// submitting thread of a former leader would spin and starve the other processes of CPU time.

@@ -9,7 +9,7 @@ final class Arguments {
     private static final String USAGE = "usage: BenchNode --self HOST:PORT --peers HOST:PORT,... --data DIR --sync true|false\n"
         + "  [--warmup SECONDS] [--seconds SECONDS] [--inflight N] [--payload BYTES] [--group NAME]\n"
         + "  [--snapshot-secs SECONDS] [--snapshot-margin ENTRIES] [--state-mib MIB] [--rate PER_SECOND]\n"
-        + "  [--groups N]\n"
+        + "  [--groups N] [--stop-trigger FILE]\n"
         + "  [--close-trigger FILE]     close one incoming connection whenever this file appears\n"
         + "  [--remove-stale-responses BOOL]  work around a stall of SOFAJRaft; needs bolt\n"
         + "  [--check-requests BOOL]    exchange an application request with each member; needs gRPC\n"
@@ -22,6 +22,7 @@ final class Arguments {
     String data;
     String group = "bench";
     String closeTrigger;
+    String stopTrigger;
     boolean removeStaleResponses;
     boolean checkRequests;
     int groups = 1;
@@ -70,6 +71,7 @@ final class Arguments {
             case "--group": group = value; break;
             case "--groups": groups = Integer.parseInt(value); break;
             case "--close-trigger": closeTrigger = value; break;
+            case "--stop-trigger": stopTrigger = value; break;
             case "--remove-stale-responses": removeStaleResponses = Boolean.parseBoolean(value); break;
             case "--check-requests": checkRequests = Boolean.parseBoolean(value); break;
             case "--warmup": warmup = Integer.parseInt(value); break;

@@ -9,6 +9,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Arrays;
 import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.LockSupport;
@@ -19,6 +20,7 @@ final class Load {
     static final String PEER = "sofa-jraft";
     /** Maximum number of latency samples in all groups. Further proposals are only counted. */
     private static final int MAX_SAMPLES = 20_000_000;
+    private static final long POLL_INTERVAL_MS = 10;
 
     private final Node node;
     private final Arguments args;
@@ -43,7 +45,7 @@ final class Load {
         Thread.sleep(args.warmup * 1000L);
         long start = System.nanoTime();
         measuring = true;
-        Thread.sleep(args.seconds * 1000L);
+        waitForEnd(start + TimeUnit.SECONDS.toNanos(args.seconds));
         measuring = false;
         double elapsed = (System.nanoTime() - start) / 1e9;
         stopped = true;
@@ -54,6 +56,16 @@ final class Load {
                 + "\"failed\":%d,\"rss_kib\":%d,\"inflight\":%d,\"payload\":%d}",
             PEER, committed.get() / elapsed, quantile(sorted, .5), quantile(sorted, .99), quantile(sorted, .999),
             failed.get(), rssKib(), args.inflight, args.payload);
+    }
+
+    /** Blocks until {@code end}, or until the file that {@code --stop-trigger} names exists. */
+    private void waitForEnd(long end) throws InterruptedException {
+        while (System.nanoTime() < end) {
+            if (args.stopTrigger != null && Files.exists(Path.of(args.stopTrigger))) {
+                return;
+            }
+            Thread.sleep(POLL_INTERVAL_MS);
+        }
     }
 
     private void submit() {
