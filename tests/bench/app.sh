@@ -39,8 +39,5 @@ PATH=$target/peers:$PATH TMPDIR=$data "$JRAFT_BENCH" app "${cases[@]}" \
   --rounds "$rounds" --seconds "${LOAD_SECONDS:-1}" --warmup 0.25 --csv "$data/results.csv" \
   --compare "dragonboat=dragonboat --worker" \
   --compare "dragonboat tuned=dragonboat --worker --tuned" || exit
-{
-  echo "# $rounds rounds, $(nproc) CPUs, $(date -I)"
-  cat "$data/results.csv"
-} >docs/benchmarks-app.csv
+{ print_conditions "$rounds"; cat "$data/results.csv"; } >docs/benchmarks-app.csv
 tests/bench/chart.py

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Draws the charts in docs/images and fills in the generated tables of docs/benchmarks.md.
 
-The inputs are docs/benchmarks-app.csv from app.sh, docs/benchmarks.csv from peers.sh,
-docs/benchmarks-groups*.csv from groups.sh, and docs/benchmarks-failover.jsonl from failover.sh.
+The inputs are the files docs/benchmarks-NAME.*, each from the script NAME.sh in this directory, and
+docs/benchmarks.csv from peers.sh.
 """
 
 import argparse
@@ -193,7 +193,44 @@ def app_table(conditions, cases):
 
 def summary(conditions, cases):
     failed = sum(libraries["jraft"]["failed"] for libraries in cases.values())
-    return f"{conditions[0].upper()}{conditions[1:]}. Failed calls of jraft: {failed:,.0f}.\n"
+    return f"{sentence(conditions)} Failed calls of jraft: {failed:,.0f}.\n"
+
+
+def sentence(words):
+    return f"{words[0].upper()}{words[1:]}."
+
+
+def latencies(result):
+    return [f"{result[quantile] / 1000:,.0f} ms" for quantile in ["p50_us", "p99_us"]]
+
+
+def overload_table(conditions, cases):
+    """Compares each open loop with the closed loop in the same place."""
+    rows = []
+    for place in ["leader", "client"]:
+        capacity = cases[f"propose:{place}:1024"]["jraft"]["ops_per_s"]
+        for case, libraries in cases.items():
+            if case.split(":")[1] != place:
+                continue
+            result = libraries["jraft"]
+            rate = int(case.partition("@")[2] or 0)
+            offered = f"{rate:,} ({rate / capacity:.1f}x)" if rate else "closed loop"
+            completed = [f"{result['ops_per_s']:,.0f}", f"{result['ops_per_s'] / capacity:.0%}"]
+            rows.append([PLACES[place], offered, *completed, *latencies(result)])
+    header = "where, offered calls/s, completed calls/s, share of capacity, median, p99"
+    return f"{table(header, rows, 1)}\n{sentence(conditions)}\n"
+
+
+def long_links_table(conditions, cases):
+    rows = []
+    for case, libraries in cases.items():
+        round_trip_ms, call, place, _ = re.split("[ :]", case)
+        result = libraries["jraft"]
+        row = [f"{round_trip_ms} ms", f"`{call}`", PLACES[place], f"{result['ops_per_s']:,.0f}"]
+        round_trips = result["p50_us"] / 1000 / int(round_trip_ms)
+        rows.append([*row, *latencies(result), f"{round_trips:.1f}"])
+    header = "round trip, call, where, calls/s, median, p99, median in round trips"
+    return f"{table(header, rows, 3)}\n{summary(conditions, cases)}"
 
 
 def groups_block(conditions, loads, idle):
@@ -238,6 +275,10 @@ if __name__ == "__main__":
         "app": app_table(*app),
         "groups": groups_block(conditions, loads, idle),
         "failover": failover_table(failover),
+        "overload": overload_table(*read_medians("benchmarks-overload.csv", "case")),
+        "long links": long_links_table(
+            *read_medians("benchmarks-long-links.csv", "round_trip_ms", "case")
+        ),
     }
     outputs = {
         svg: chart(app, peers),

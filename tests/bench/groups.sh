@@ -45,12 +45,6 @@ for groups in "$@"; do
     --csv "$data/load.$groups" --footprint-csv "$data/idle.$groups" "${compare[@]}" || exit
 done
 
-merge() { # PREFIX GROUPS...: concatenates the CSV files, and adds a column with the number of groups
-  local prefix=$1 groups; shift
-  echo "# $rounds rounds, $(nproc) CPUs, $(date -I)"
-  echo "groups,$(head -1 "$prefix.$1")"
-  for groups in "$@"; do sed "1d; s/^/$groups,/" "$prefix.$groups"; done
-}
-merge "$data/load" "$@" >docs/benchmarks-groups.csv
-merge "$data/idle" "$@" >docs/benchmarks-groups-idle.csv
+{ print_conditions "$rounds"; merge_csv groups "$data/load" "$@"; } >docs/benchmarks-groups.csv
+{ print_conditions "$rounds"; merge_csv groups "$data/idle" "$@"; } >docs/benchmarks-groups-idle.csv
 tests/bench/chart.py

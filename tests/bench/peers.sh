@@ -55,7 +55,7 @@ require_java
 build_sofa "$sofa_version"
 go build -C tests/bench/peers -o "$target/peers/" ./dragonboat ./hashicorp || exit 2
 
-echo "# $rounds rounds, $(nproc) CPUs, $(date -I)"
+print_conditions "$rounds"
 echo "library,in_flight,ops_per_s,p50_us,p99_us"
 for in_flight in ${IN_FLIGHT:-1 64 1024}; do
   for round in $(seq 1 "$rounds"); do

@@ -17,6 +17,8 @@ export ROUNDS=${ROUNDS:-3}
 tests/bench/failover.sh
 tests/bench/app.sh
 tests/bench/groups.sh
+tests/bench/overload.sh
+tests/bench/long-links.sh
 save benchmarks.csv tests/bench/peers.sh
 jraft-example/kv/scripts/bench.py --rounds "$ROUNDS" --seconds 2 --keys 200000 --publish \
   set:64 set:512 set:64:16 get:64

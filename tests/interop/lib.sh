@@ -38,6 +38,14 @@ field() { grep -o "\"$1\":[0-9.]*" | cut -d: -f2; } # NAME: prints its value in 
 median() { sort -n | awk '{v[NR] = $1} END {print v[int((NR + 1) / 2)]}'; }
 median_field() { printf '%s\n' "${@:2}" | field "$1" | median; } # NAME LINE...: prints the median
 
+# These functions print the CSV files that chart.py reads.
+print_conditions() { echo "# $1 rounds, $(nproc) CPUs, $(date -I)"; } # ROUNDS: the first line
+merge_csv() { # COLUMN PREFIX VALUE...: concatenates the files PREFIX.VALUE, with VALUE as a new column
+  local column=$1 prefix=$2 value; shift 2
+  echo "$column,$(head -1 "$prefix.$1")"
+  for value in "$@"; do sed "1d; s/^/$value,/" "$prefix.$value"; done
+}
+
 build_rust() { # [--with-admin]: builds the Rust binaries, optionally with jraft-admin
   require cargo "Rust, see README.md" rustup
   log "building this library (cargo build --release)"
