@@ -151,9 +151,15 @@ impl Site {
 
     #[track_caller]
     fn wait_for_status(&self, condition: impl Fn(&Value) -> bool) -> Value {
+        let mut printed = Value::Null;
         poll_every(Duration::from_millis(200), "the status matches", TIMEOUT, || {
-            Some(self.try_admin("status").1)
-                .filter(|status| status["machines"].is_array() && condition(status))
+            let (_, status) = self.try_admin("status");
+            // The output of a test that times out must show what it has waited for.
+            if status["problems"] != printed {
+                printed = status["problems"].clone();
+                println!("problems: {printed}");
+            }
+            Some(status).filter(|status| status["machines"].is_array() && condition(status))
         })
     }
 

@@ -94,7 +94,7 @@ fn shard_is_restored_although_its_survivors_have_logs_without_databases() {
     site.admin("init --shards=1");
     let paid = Load::start(site.connect(0)).finish();
     let backup = site.path("backup");
-    let shard = site.admin("status")["groups"][1]["name"].as_str().unwrap().to_owned();
+    let shard = site.wait_until_balanced(3)["groups"][1]["name"].as_str().unwrap().to_owned();
     let output = run("jraft-admin", &[&site.seeds(), "--group", &shard, "backup", &backup]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("omit `--group`"), "{output:?}");
     site.admin(&format!("backup {backup}"));
