@@ -150,11 +150,11 @@ impl Site {
     }
 
     #[track_caller]
+    #[expect(clippy::print_stdout, reason = "a test that times out must show the last problems")]
     fn wait_for_status(&self, condition: impl Fn(&Value) -> bool) -> Value {
         let mut printed = Value::Null;
         poll_every(Duration::from_millis(200), "the status matches", TIMEOUT, || {
             let (_, status) = self.try_admin("status");
-            // The output of a test that times out must show what it has waited for.
             if status["problems"] != printed {
                 printed = status["problems"].clone();
                 println!("problems: {printed}");
