@@ -172,7 +172,7 @@ impl Admin {
         let mut new_groups = Vec::new();
         for &group in groups {
             assert!(
-                placement.assignment(group).is_some_and(Assignment::is_missing),
+                placement.is_missing(group),
                 "only a missing group may be bootstrapped, or its data would be lost"
             );
             let assignment = planner.fill(group).ok_or_else(too_few)?;

@@ -341,8 +341,7 @@ async fn delete_unused_uploads(host: &Host, old: &Placement, newest: &Placement)
     }
     // After an interruption, a restore may have chosen another machine for a shard.
     for (group, assignment) in newest.groups() {
-        let was_missing = old.assignment(group).is_some_and(Assignment::is_missing);
-        if was_missing && host.own_origin(newest, group).is_none() {
+        if old.is_missing(group) && host.own_origin(newest, group).is_none() {
             replica::delete_upload(host, group, assignment.origin.as_ref()).await;
         }
     }

@@ -287,8 +287,8 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
         let status = node.status();
         let cannot_follow = status.leader.is_none() && is_from_ancestor(&placement, group, &status);
         let is_needed = is_hosted(host, group) && !cannot_follow;
-        // A lost shard has no leader that could confirm a removal, until the operator replaces it.
-        let is_lost = placement.assignment(group).is_some_and(|assignment| assignment.is_missing());
+        // A missing shard has no leader that could confirm a removal, until it is restored.
+        let is_missing = placement.is_missing(group);
         if node.is_leader()
             && let Some(successor) = fitter_member(host, node)
         {
@@ -296,7 +296,7 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
         } else if node.is_leader() {
             let result = membership::reconcile(host, &placement, group, node).await;
             host.record(group, "change its members", result);
-        } else if is_needed || is_lost || !node.report().transfers.is_empty() {
+        } else if is_needed || is_missing || !node.report().transfers.is_empty() {
             // A backup that reads a removed replica would have to start again.
             host.problems.lock().remove(&group);
         } else {

@@ -353,6 +353,11 @@ impl Placement {
         self.assignment(group).is_some_and(|assignment| assignment.needs_pruning)
     }
 
+    /// Returns whether the group exists, but no machine stores it.
+    pub(crate) fn is_missing(&self, group: Group) -> bool {
+        self.assignment(group).is_some_and(Assignment::is_missing)
+    }
+
     /// Returns the groups whose assignment satisfies `condition`.
     pub(crate) fn groups_where(&self, condition: impl Fn(&Assignment) -> bool) -> Vec<Group> {
         self.groups()
