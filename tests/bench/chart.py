@@ -208,12 +208,14 @@ def overload_table(conditions, cases):
     """Compares each open loop with the closed loop in the same place."""
     rows = []
     for place in ["leader", "client"]:
-        capacity = cases[f"propose:{place}:1024"]["jraft"]["ops_per_s"]
-        for case, libraries in cases.items():
-            if case.split(":")[1] != place:
-                continue
-            result = libraries["jraft"]
-            rate = int(case.partition("@")[2] or 0)
+        # The closed loop has no rate.
+        results_by_rate = {
+            int(case.partition("@")[2] or 0): libraries["jraft"]
+            for case, libraries in cases.items()
+            if case.split(":")[1] == place
+        }
+        capacity = results_by_rate[0]["ops_per_s"]
+        for rate, result in results_by_rate.items():
             offered = f"{rate:,} ({rate / capacity:.1f}x)" if rate else "closed loop"
             completed = [f"{result['ops_per_s']:,.0f}", f"{result['ops_per_s'] / capacity:.0%}"]
             rows.append([PLACES[place], offered, *completed, *latencies(result)])
