@@ -249,6 +249,25 @@ fn cluster_continues_after_recovery_of_machine_without_shards() {
 }
 
 #[test]
+fn machines_are_not_blocked_while_missing_shard_waits_for_restore() {
+    run(1, |world| {
+        world.create(4, 4)?;
+        // These machines start empty replicas of the shard that only they stored.
+        for node in 0..3 {
+            world.wipe(node);
+        }
+        world.recover(&[])?;
+        world.end_faults();
+
+        // A machine reports a step only after it has failed for some time.
+        world.sleep_ms(30_000, 30_000)?;
+        let status = world.status()?;
+        assert_eq!(kinds(&status), [ProblemKind::Missing], "{status:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn shards_that_cannot_commit_do_not_delay_repair_of_others() {
     run(1, |world| {
         create_with_replacement(world, 5, 8)?;
