@@ -101,11 +101,8 @@ impl<'a> StreamReceiver<'a> {
     fn use_claim(&self, len: usize) -> Result<(), Status> {
         let Some(claim) = &self.claim else { return Ok(()) };
         claim.store(claim.load(Ordering::Relaxed).saturating_sub(len as u64), Ordering::Relaxed);
-        if self.worker.database_disk.get().is_none_or(|disk| disk.has_room()) {
-            return self.worker.pause_after(len).map_err(|error| receive_error(&error));
-        }
-        self.worker.overflowed_copies.fetch_add(1, Ordering::Relaxed);
-        Err(receive_error(&io::Error::other("it does not fit beside the old database")))
+        self.worker.check_room_for_copy()?;
+        self.worker.pause_after(len).map_err(|error| receive_error(&error))
     }
 
     /// Waits for the import, if there is one, and seals the draft.
@@ -220,8 +217,80 @@ impl SnapshotThread {
             && disk.try_claim(&claim);
         fits.then_some(claim)
     }
+
+    /// Fails if a copy that has claimed its space has no more room, and counts that failure.
+    fn check_room_for_copy(&self) -> Result<(), Status> {
+        if self.database_disk.get().is_none_or(|disk| disk.has_room()) {
+            return Ok(());
+        }
+        self.overflowed_copies.fetch_add(1, Ordering::Relaxed);
+        Err(receive_error(&io::Error::other("it does not fit beside the old database")))
+    }
 }
 
 fn receive_error(error: &io::Error) -> Status {
     Status::new(RaftError::EIO, format!("cannot receive the snapshot: {error}"))
+}
+
+#[cfg(all(test, feature = "wal"))]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use jraft_spi::snapshot::SnapshotStorage;
+    use jraft_storage::{FileSnapshotStorage, RealDisk};
+
+    use super::*;
+    use crate::timer::tests::support::TestEnv;
+    use crate::worker::snapshot::frames::stream_table;
+    use crate::worker::snapshot::spill::{DatabaseDisk, SpillFile};
+
+    /// A disk that has room when a download starts, but none when it writes.
+    struct FillingDisk;
+
+    impl DatabaseDisk for FillingDisk {
+        fn try_claim(&self, _: &Claim) -> bool {
+            true
+        }
+
+        fn request_space_for_repair(&self, _: u64) {}
+
+        fn has_room(&self) -> bool {
+            false
+        }
+
+        fn fits_into(&self, _: &Path, _: u64) -> bool {
+            true
+        }
+
+        fn create_spill_file(&self) -> io::Result<Box<dyn SpillFile>> {
+            Err(io::ErrorKind::StorageFull.into())
+        }
+
+        fn track_transfer(&self) -> Arc<()> {
+            Arc::default()
+        }
+    }
+
+    #[test]
+    fn old_database_is_given_up_only_after_three_downloads_have_overflowed() {
+        let env = TestEnv::new().env;
+        let dir = tempfile::tempdir().unwrap();
+        let disk = Arc::new(RealDisk::new());
+        let mut storage =
+            FileSnapshotStorage::new(disk, dir.path().join("snapshot"), env.log.clone());
+        storage.open().unwrap();
+        let draft = storage.create().unwrap();
+        let worker = SnapshotThread::start(&env, Box::new(storage));
+        worker.database_disk.get_or_init(|| Arc::new(FillingDisk));
+        *worker.database_bytes.lock() = Some(1000);
+        let table = stream_table(ConfigurationEntry::default(), 1000);
+
+        for download in 1..=3 {
+            let claim = worker.claim_space_for_copy(&table, &*draft);
+            assert!(claim.is_some(), "download {download} must keep the old database");
+            worker.check_room_for_copy().unwrap_err();
+        }
+        assert!(worker.claim_space_for_copy(&table, &*draft).is_none());
+    }
 }
