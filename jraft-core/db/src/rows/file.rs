@@ -314,6 +314,7 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+    const FREE_BYTES: [u64; 4] = [MIB / 4, MIB, 2 * MIB, 4 * MIB];
 
     /// Returns a file with 3 MiB of rows in pages that are half full, and 2 MiB of free pages.
     fn file_with_unused_space() -> RowFile {
@@ -336,7 +337,7 @@ mod tests {
     #[test]
     fn compaction_takes_at_most_the_free_space() {
         let mut modes = Vec::new();
-        for free_bytes in [MIB / 4, MIB, 2 * MIB, 4 * MIB] {
+        for free_bytes in FREE_BYTES {
             let mut file = file_with_unused_space();
             let Some(compaction) = file.plan_compaction(free_bytes).unwrap() else { continue };
             modes.push(compaction.mode);
@@ -355,6 +356,14 @@ mod tests {
             assert!(file_bytes() < old_bytes, "{compaction:?}");
         }
         assert_eq!(modes.last(), Some(&CompactionMode::Maximum));
-        assert!(modes.contains(&CompactionMode::Balanced), "{modes:?}");
+    }
+
+    #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs the sparse files of Linux")]
+    fn compaction_only_moves_pages_if_packing_them_does_not_fit() {
+        let mut file = file_with_unused_space();
+        let plans = FREE_BYTES.map(|free_bytes| file.plan_compaction(free_bytes).unwrap());
+        let only_moves = |plan: &Compaction| plan.mode == CompactionMode::Balanced;
+        assert!(plans.iter().flatten().any(only_moves), "{plans:?}");
     }
 }
