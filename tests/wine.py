@@ -37,6 +37,14 @@ class Counter:
             return [self.args.linux / name]
         return ["wine", self.args.windows / f"{name}.exe"]
 
+    def run(self, system, name, *arguments):
+        """Returns the output of a program, which must succeed."""
+        command = self.program(system, name)
+        if system == "windows":
+            # Without cmd, Wine sometimes exits with 0 although the program has failed.
+            command[1:1] = ["cmd", "/c"]
+        return subprocess.check_output([*command, *arguments])
+
     def start(self, system, data, options):
         # A relative path is valid on both systems.
         command = [*self.program(system, "counter-server"), data, "counter", self.address, self.address]
@@ -48,13 +56,11 @@ class Counter:
             time.sleep(0.05)
 
     def call(self, system, *arguments):
-        command = [*self.program(system, "counter-client"), "counter", self.address, *arguments]
-        command += ["--timeout-ms", str(TIMEOUT_SECONDS * 1000)]
-        return int(subprocess.check_output(command))
+        timeout = ["--timeout-ms", str(TIMEOUT_SECONDS * 1000)]
+        return int(self.run(system, "counter-client", "counter", self.address, *arguments, *timeout))
 
     def save_snapshot(self):
-        command = [*self.program("windows", "jraft-admin"), self.address, "snapshot", self.address]
-        subprocess.check_output(command)
+        self.run("windows", "jraft-admin", self.address, "snapshot", self.address)
 
 
 def check_moves(counter, state, origin):
