@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use jraft_core::members::ConfigurationChange;
-use jraft_core::status::TransferKind;
+use jraft_core::status::{ReplicationState, TransferKind};
 use jraft_core::storage::LogEntry;
 use jraft_core::{Node, Runtime};
 
@@ -187,4 +187,28 @@ fn repair_continues_after_cuts_while_receiver_processes_what_it_has_read() {
     in_virtual_time(assert_repair_survives_cuts(|cluster| {
         cluster.options.raft.snapshot_bytes_per_sec = 4;
     }));
+}
+
+#[test]
+fn error_from_outage_is_not_reported_during_repair() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::new();
+        cluster.options.snapshot_interval_secs = 1;
+        cluster.options.raft.log_retention_bytes = 0;
+        cluster.start(&ALL).await;
+        cluster.make_leader(A).await;
+        cluster.stop(C).await;
+        cluster.add(A, 5).await;
+        sleep_ms(5000).await;
+        let leader = cluster.node(A).clone();
+        let report_on_c = || leader.report().peers[&PEERS[C].parse().unwrap()].clone();
+        assert!(report_on_c().error.is_some());
+
+        cluster.options.raft.max_byte_count_per_rpc = 1;
+        cluster.options.raft.snapshot_bytes_per_sec = 4;
+        cluster.start(C).await;
+        sleep_ms(5000).await;
+        let report = report_on_c();
+        assert_eq!((report.state, report.error), (ReplicationState::InstallingSnapshot, None));
+    });
 }

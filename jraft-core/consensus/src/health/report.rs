@@ -9,7 +9,7 @@ use jraft_spi::{Configuration, HistoryId, LogIndex, PeerId};
 use crate::node_state::NodeState;
 use crate::node_status::NodeStatus;
 use crate::replication::replicator::Replicator;
-use crate::report::{Check, NodeMetrics, NodeReport, PeerReport};
+use crate::report::{Check, NodeMetrics, NodeReport, PeerReport, ReplicationState};
 use crate::setup::Timing;
 
 /// The checks that a node runs.
@@ -174,7 +174,11 @@ fn peer_report(
     timing: &Timing,
     now: MonoTime,
 ) -> PeerReport {
-    let lasting_error = || replicator.lasting_error(timing, now).cloned();
+    // A member that installs a snapshot persists nothing for a long time. Unless it has rejected a
+    // request, its error is from the outage that made the snapshot necessary.
+    let is_installing = replicator.replication_state() == ReplicationState::InstallingSnapshot;
+    let is_outdated = is_installing && !replicator.contact.rejects_entries();
+    let lasting_error = || replicator.lasting_error(timing, now).filter(|_| !is_outdated).cloned();
     PeerReport {
         state: replicator.replication_state(),
         lag: replicator.position().map(|position| last.0.saturating_sub(position.0)),
