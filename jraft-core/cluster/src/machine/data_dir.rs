@@ -144,6 +144,8 @@ impl DataDir {
             .run(move |disk, root| {
                 // A crash must not leave a part of the directory for the next start.
                 let deleted = root.join("jraft-deleted");
+                // An earlier attempt may have failed before its rename was durable.
+                disk.sync_dir(root).map_err(Error::storage)?;
                 disk.remove_tree(&deleted)?;
                 if disk.exists(&raft).map_err(Error::storage)? {
                     disk.rename(&raft, &deleted).map_err(Error::storage)?;

@@ -21,6 +21,9 @@ use crate::placement::{Assignment, Change, Machine, Placement};
 use crate::sync::until;
 
 const SAVE_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// How often, and after which delay, a drained machine repeats a failed deletion of its data.
+const DELETE_RETRIES: u32 = 10;
+const DELETE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often a machine logs why it is still waiting, in attempts.
 const ATTEMPTS_PER_LOG_LINE: u32 = 120;
 /// The attempt after which it first does. A machine whose cluster is up has joined by then.
@@ -54,12 +57,31 @@ pub(super) fn run(
         }
         let mut cleanup = host.runtime.shutdown().await.map_err(Error::failed);
         if reason == Error::Drained && cleanup.is_ok() {
-            cleanup = host.data.delete_data().await;
+            cleanup = delete_data(&host).await;
         }
         host.data.unlock();
 
         // A drain counts as a success, so it must not hide that the cleanup has failed.
         if reason == Error::Drained { cleanup.and(result) } else { result.and(cleanup) }
+    })
+}
+
+/// Deletes the data of a drained machine. On Windows, that fails while a file is open, and a read
+/// may outlast the shutdown.
+async fn delete_data(host: &Host) -> Result<()> {
+    for _ in 0..DELETE_RETRIES {
+        if host.data.delete_data().await.is_ok() {
+            return Ok(());
+        }
+        host.env.sleep(DELETE_RETRY_DELAY).await;
+    }
+    host.data.delete_data().await.map_err(|error| {
+        error.map_message(|cause| {
+            format!(
+                "this machine is drained, but cannot delete its data: {cause}. Start it again to \
+                 repeat the deletion"
+            )
+        })
     })
 }
 

@@ -1,9 +1,14 @@
 //! What the cluster does by itself about faults, and which recoveries it obeys.
 
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use jraft_cluster::admin::{ClusterStatus, ProblemKind, Verdict};
 use jraft_cluster::{ClusterClient, Error};
+use jraft_storage::sim_disk::{HookAction, HookPhase, Op};
 
 use super::{Ledger, run};
 use crate::cluster::lasting_faults::LastingFault;
@@ -264,6 +269,28 @@ fn machines_are_not_blocked_while_missing_shard_waits_for_restore() {
         let status = world.status()?;
         assert_eq!(kinds(&status), [ProblemKind::Missing], "{status:?}");
         Ok(())
+    });
+}
+
+/// Makes the disk of `node` refuse to rename its Raft directory `count` times, as Windows does
+/// while a file in it is open.
+fn refuse_renames(world: &World<Ledger>, node: usize, count: usize) {
+    let renames = AtomicUsize::new(0);
+    world.machines[node].disk.set_hook(Some(Arc::new(move |op, phase| {
+        let is_rename = matches!(op, Op::Rename(from, _) if from.ends_with("raft"));
+        if is_rename && phase == HookPhase::Before && renames.fetch_add(1, Relaxed) < count {
+            return HookAction::Fail(io::ErrorKind::PermissionDenied);
+        }
+        HookAction::Proceed
+    })));
+}
+
+#[test]
+fn drained_machine_repeats_failed_deletion_of_its_data() {
+    run(1, |world| {
+        world.create(4, 1)?;
+        refuse_renames(world, 3, /* count */ 5);
+        world.drain(3)
     });
 }
 
