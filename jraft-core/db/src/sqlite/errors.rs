@@ -99,7 +99,11 @@ pub(super) fn retry_if_transient(error: io::Error) -> io::Error {
         Some(code) => {
             matches!(code & 0xff, ffi::SQLITE_CANTOPEN | ffi::SQLITE_BUSY | ffi::SQLITE_PROTOCOL)
         }
-        None => platform::is_out_of_descriptors(&error) || platform::is_in_use(&error),
+        None if platform::is_in_use(&error) => {
+            let message = format!("a read or another program has the database open: {error}");
+            return io::Error::new(io::ErrorKind::ResourceBusy, message);
+        }
+        None => platform::is_out_of_descriptors(&error),
     };
     if is_transient { io::Error::new(io::ErrorKind::ResourceBusy, error) } else { error }
 }

@@ -20,11 +20,18 @@ pub(super) struct FullDiskRetry {
     node: Arc<OnceLock<Node>>,
     location: Location,
     polls: u32,
+    /// The warning about the previous attempt.
+    last_warning: String,
 }
 
 impl FullDiskRetry {
     pub(super) fn new(node: &Arc<OnceLock<Node>>, location: &Location) -> Self {
-        Self { node: Arc::clone(node), location: location.clone(), polls: 1 }
+        Self {
+            node: Arc::clone(node),
+            location: location.clone(),
+            polls: 1,
+            last_warning: String::new(),
+        }
     }
 
     /// Repeats `write` while the disk is full, or a resource is busy.
@@ -52,7 +59,10 @@ impl FullDiskRetry {
         let Some(node) = self.running_node() else {
             return Err(io::Error::new(error.kind(), message));
         };
-        slog::warn!(node.env.log, "{message}");
+        // The delay grows only on a full disk. Other warnings would repeat several times a second.
+        if is_full || message != self.last_warning {
+            slog::warn!(node.env.log, "{message}");
+        }
 
         let enough = self.free_bytes() + MIN_FREED_BYTES;
         for _ in 0..self.polls {
@@ -62,6 +72,7 @@ impl FullDiskRetry {
             node.env.clock.sleep_blocking(POLL_INTERVAL);
         }
 
+        self.last_warning = message;
         if is_full {
             self.polls = (2 * self.polls).min(MAX_POLLS);
         }
