@@ -143,7 +143,7 @@ fuzz_target!(|input: Input<'_>| {
 
 fn open(disk: &SimDisk) -> Result<(DataDirEngine, OpenedLog), StorageError> {
     let segment_bytes = SEGMENT_BYTES as u64;
-    let options = WalOptions { segment_bytes, target_bytes: segment_bytes };
+    let options = WalOptions { segment_bytes, target_bytes: segment_bytes, ..Default::default() };
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let mut engine = DataDirEngine::new(Arc::new(disk.clone()), "/data".as_ref(), options, logger);
     let log = engine.open(&"group".parse().unwrap())?;
