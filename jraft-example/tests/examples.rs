@@ -332,7 +332,11 @@ async fn registry_joins_by_itself_and_wakes_polls_only_for_changes() {
     let dir = tempfile::tempdir().unwrap();
     let peers = three_addresses();
     let start = |me: &String| HttpMember::start("registry", me, &peers[0], dir.path());
-    let members: Vec<HttpMember> = peers.iter().map(start).collect();
+    let mut members: Vec<HttpMember> = peers.iter().map(start).collect();
+    // Unlike `send`, the admin calls do not wait for a process to start.
+    for member in &mut members {
+        member.process.wait_for_line(|line| line.starts_with("listening on"));
+    }
     let cli = CliService::new(&Runtime::new().unwrap());
     let group = "registry".parse().unwrap();
     let seed = peers[0].parse().unwrap();
