@@ -60,7 +60,12 @@ class Counter:
         return int(self.run(system, "counter-client", "counter", self.address, *arguments, *timeout))
 
     def save_snapshot(self):
-        self.run("windows", "jraft-admin", self.address, "snapshot", self.address)
+        try:
+            self.run("windows", "jraft-admin", self.address, "snapshot", self.address)
+        except subprocess.CalledProcessError as error:
+            # The command fails for a database, so that nobody takes its checkpoint for a backup.
+            if b"saved only a checkpoint" not in error.output:
+                sys.exit(f"FAILED: {error.output.decode()}")
 
 
 def check_moves(counter, state, origin):
