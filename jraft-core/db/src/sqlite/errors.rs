@@ -74,8 +74,16 @@ pub(super) fn io_error(error: Error) -> io::Error {
             corruption(&error.to_string())
         }
         Some(ffi::SQLITE_IOERR_CORRUPTFS) => corruption(&error.to_string()),
+        Some(code) if code & 0xff == ffi::SQLITE_IOERR => io::Error::other(with_code(&error, code)),
         _ => io::Error::other(error),
     }
+}
+
+/// Adds the extended result code to the message. SQLite calls every failed file operation a "disk
+/// I/O error", and only the code tells which one it was.
+fn with_code(error: &Error, code: i32) -> Error {
+    let message = format!("{error} (code {code} in https://sqlite.org/rescode.html)");
+    Error::SqliteFailure(ffi::Error::new(code), Some(message))
 }
 
 fn extended_code(error: &Error) -> Option<i32> {

@@ -238,17 +238,19 @@ fn fault_is_reported_even_if_application_ignores_it() {
             rusqlite::Result::<i64>::Err(failure(call.get(0)?))
         })
     });
-    for (code, kind) in [
-        (ffi::SQLITE_IOERR, ErrorKind::Other),
-        (ffi::SQLITE_CORRUPT, ErrorKind::InvalidData),
-        (ffi::SQLITE_FULL, ErrorKind::StorageFull),
+    for (code, kind, explanation) in [
+        (ffi::SQLITE_IOERR_FSYNC, ErrorKind::Other, "code 1034"),
+        (ffi::SQLITE_CORRUPT, ErrorKind::InvalidData, "move its directory aside"),
+        (ffi::SQLITE_FULL, ErrorKind::StorageFull, "no storage space"),
     ] {
         let db = member.store.begin().unwrap();
         let result = member.store.record(&db, &command(), &mut || {
             db.query_row("SELECT fault(?1)", [code], |_| Ok(())).unwrap_err();
             Ok(())
         });
-        assert_eq!(result.unwrap_err().kind(), kind);
+        let error = result.unwrap_err();
+        assert_eq!(error.kind(), kind);
+        assert_contains(error, explanation);
     }
 }
 
