@@ -138,11 +138,8 @@ fn entries_before_start_of_transfer_do_not_count_against_retention() {
     in_virtual_time(assert_one_transfer_per_group(State::InMemory, 1, 8));
 }
 
-/// Repairs C under load, and cuts it off for 6 s in every 30. `slow_down` makes that take a minute.
-async fn assert_repair_survives_cuts(slow_down: fn(&mut Cluster)) {
-    let cluster = Cluster::new();
-    let bolt = cluster.bolt();
-    let mut cluster = cluster.with_faults(bolt);
+/// Starts the group with A as its leader, and stops C until the log lacks the entries that it needs.
+async fn start_and_let_c_fall_behind(cluster: &mut Cluster) {
     cluster.options.snapshot_interval_secs = 1;
     cluster.options.raft.log_retention_bytes = 0;
     cluster.start(&ALL).await;
@@ -150,6 +147,14 @@ async fn assert_repair_survives_cuts(slow_down: fn(&mut Cluster)) {
     cluster.stop(C).await;
     cluster.add(A, 5).await;
     sleep_ms(5000).await;
+}
+
+/// Repairs C under load, and cuts it off for 6 s in every 30. `slow_down` makes that take a minute.
+async fn assert_repair_survives_cuts(slow_down: fn(&mut Cluster)) {
+    let cluster = Cluster::new();
+    let bolt = cluster.bolt();
+    let mut cluster = cluster.with_faults(bolt);
+    start_and_let_c_fall_behind(&mut cluster).await;
     slow_down(&mut cluster);
     cluster.start(C).await;
 
@@ -193,13 +198,7 @@ fn repair_continues_after_cuts_while_receiver_processes_what_it_has_read() {
 fn error_from_outage_is_not_reported_during_repair() {
     in_virtual_time(async {
         let mut cluster = Cluster::new();
-        cluster.options.snapshot_interval_secs = 1;
-        cluster.options.raft.log_retention_bytes = 0;
-        cluster.start(&ALL).await;
-        cluster.make_leader(A).await;
-        cluster.stop(C).await;
-        cluster.add(A, 5).await;
-        sleep_ms(5000).await;
+        start_and_let_c_fall_behind(&mut cluster).await;
         let leader = cluster.node(A).clone();
         let report_on_c = || leader.report().peers[&PEERS[C].parse().unwrap()].clone();
         assert!(report_on_c().error.is_some());
