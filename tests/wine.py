@@ -59,12 +59,12 @@ class Counter:
         timeout = ["--timeout-ms", str(TIMEOUT_SECONDS * 1000)]
         return int(self.run(system, "counter-client", "counter", self.address, *arguments, *timeout))
 
-    def save_snapshot(self):
+    def save_snapshot(self, state):
         try:
             self.run("windows", "jraft-admin", self.address, "snapshot", self.address)
         except subprocess.CalledProcessError as error:
             # The command fails for a database, so that nobody takes its checkpoint for a backup.
-            if b"saved only a checkpoint" not in error.output:
+            if state == "memory" or b"saved only a checkpoint" not in error.output:
                 sys.exit(f"FAILED: {error.output.decode()}")
 
 
@@ -83,7 +83,7 @@ def check_moves(counter, state, origin):
         if found != total:
             sys.exit(f"FAILED: {system} reads {found} from {data}, expected {total}")
         counter.call(client, "add", "100")
-        counter.save_snapshot()
+        counter.save_snapshot(state)
         counter.call(client, "add", "1")
         total += 101
 
