@@ -151,7 +151,7 @@ impl<S: Sharded> World<S> {
         self.expect_drained(node)
     }
 
-    fn expect_drained(&mut self, node: usize) -> Check {
+    pub(super) fn expect_drained(&mut self, node: usize) -> Check {
         self.start(node);
         self.wait_for_exit("progress: a drained machine must stop", node, 60)?;
         if self.has_log(node) {

@@ -295,6 +295,22 @@ fn drained_machine_repeats_failed_deletion_of_its_data() {
 }
 
 #[test]
+fn drained_machine_reports_lasting_failure_of_deletion_and_deletes_at_next_start() {
+    run(1, |world| {
+        world.create(4, 1)?;
+        refuse_renames(world, 3, /* count */ usize::MAX);
+        let violation = world.drain(3).unwrap_err();
+        let exit = "m3 has stopped: this machine is drained, but cannot delete its data";
+        assert!(violation.contains(exit), "{violation}");
+        assert!(world.has_log(3));
+
+        world.crash(3);
+        refuse_renames(world, 3, /* count */ 0);
+        world.expect_drained(3)
+    });
+}
+
+#[test]
 fn shards_that_cannot_commit_do_not_delay_repair_of_others() {
     run(1, |world| {
         create_with_replacement(world, 5, 8)?;
