@@ -11,6 +11,9 @@ use jraft_spi::{LogIndex, RaftError, Status};
 pub(crate) const NODE_SHUT_DOWN: &str =
     "the node has shut down; was its `RaftGroupService` dropped?";
 
+/// SOFAJRaft's message for a `GetLeader` request that a member cannot answer.
+pub(crate) const UNKNOWN_LEADER: &str = "Unknown leader";
+
 /// Classifies an error of the local node. Uses `node` to name the leader or the members.
 pub(crate) fn from_local_status(status: Status, node: &NodeStatus) -> Rejection {
     match status.error() {

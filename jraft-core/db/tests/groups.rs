@@ -7,6 +7,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{fs, thread};
 
+use jraft_core::admin::CliService;
 use jraft_core::backup::{BackupError, Target};
 use jraft_core::client::Client;
 use jraft_core::memory::Network;
@@ -346,4 +347,9 @@ fn corruption_that_export_finds_stops_node() {
     file.unwrap().write_at(1 << 20, &vec![0xff; 1 << 20]).unwrap();
     assert_contains(back_up(&runtime, "a:1", tempdir().unwrap().path()).unwrap_err(), "malformed");
     wait_until(|| service.node().status().error.is_some());
+
+    // A backup that is retried after the failure ends with this error.
+    let cli = CliService::new(&runtime);
+    let leader = block_on(cli.get_leader(service.node().group(), &"a:1".parse().unwrap()));
+    assert_contains(leader.unwrap_err(), "malformed");
 }

@@ -15,7 +15,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::Error;
-use crate::rejection;
+use crate::rejection::{self, UNKNOWN_LEADER};
 use crate::service::admin::{REQUEST_TIMEOUT, query, rpc_status};
 use crate::service::seeds::init::init;
 use crate::service::{Runtime, UserClient};
@@ -164,7 +164,7 @@ impl CliService {
             match self.call(peer, RaftRequest::GetLeader(request), timeout).await {
                 Ok(RaftResponse::GetLeader(leader)) => Ok(leader),
                 Ok(_) => Err(unexpected_response(peer)),
-                Err(error) if error.is(RaftError::EAGAIN) => Err(no_leader_known(peer)),
+                Err(error) if error.is(RaftError::EAGAIN) => Err(no_leader_known(peer, &error)),
                 Err(error) if error.is(RaftError::ENOENT) => {
                     let message =
                         format!("{peer} has no node of group {group}: {}", error.message());
@@ -628,8 +628,12 @@ impl CliService {
     }
 }
 
-fn no_leader_known(peer: &PeerId) -> Status {
-    Status::new(RaftError::EAGAIN, format!("{peer} knows no leader"))
+fn no_leader_known(peer: &PeerId, response: &Status) -> Status {
+    let message = match response.message() {
+        UNKNOWN_LEADER => format!("{peer} knows no leader"),
+        reason => format!("{peer} knows no leader: {reason}"),
+    };
+    Status::new(RaftError::EAGAIN, message)
 }
 
 /// Returns the error for a response of the wrong type. It is `ETIMEDOUT`, because the outcome is

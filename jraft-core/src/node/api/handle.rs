@@ -30,7 +30,7 @@ use crate::explain::Record;
 use crate::node::node_impl::NodeImpl;
 use crate::node::proposal_queue::WhenFull;
 use crate::node::view::StatusWatch;
-use crate::rejection;
+use crate::rejection::{self, UNKNOWN_LEADER};
 use crate::tasks::{RejectedTask, Task};
 
 /// A handle to one member of a Raft group.
@@ -508,12 +508,17 @@ impl Node {
 
     fn get_leader(&self) -> Result<RaftResponse, Status> {
         let status = self.status();
-        let not_member = rejection::if_not_member(&status);
-        let no_leader_error = || match not_member {
-            Some(reason) => reason.into(),
-            None => Status::new(RaftError::EAGAIN, "Unknown leader"),
+        if let Some(leader) = status.leader {
+            return Ok(RaftResponse::GetLeader(leader));
+        }
+        if let Some(reason) = rejection::if_not_member(&status) {
+            return Err(reason.into());
+        }
+        let message = match &status.error {
+            Some(error) => format!("it has failed: {}", error.message()),
+            None => UNKNOWN_LEADER.to_owned(),
         };
-        status.leader.map(RaftResponse::GetLeader).ok_or_else(no_leader_error)
+        Err(Status::new(RaftError::EAGAIN, message))
     }
 }
 
