@@ -138,7 +138,7 @@ fn entries_before_start_of_transfer_do_not_count_against_retention() {
     in_virtual_time(assert_one_transfer_per_group(State::InMemory, 1, 8));
 }
 
-/// Starts the group with A as its leader, and stops C until the log lacks the entries that it needs.
+/// Starts the group with A as its leader. Then stops C, and compacts the entries that it lacks.
 async fn start_and_let_c_fall_behind(cluster: &mut Cluster) {
     cluster.options.snapshot_interval_secs = 1;
     cluster.options.raft.log_retention_bytes = 0;
