@@ -254,9 +254,10 @@ fn ten_simulated_hours_pass_with_full_coverage() {
 }
 
 #[test]
-#[ignore = "builds the simulator and takes a minute"]
+#[ignore = "builds the simulator and takes minutes"]
 fn groups_that_share_a_log_pass_with_full_coverage() {
-    let output = sim(&["run", "--groups", "--seeds", "1..49", "--json"]);
+    // The rarest event, "full disk freed", occurs in about one of 60 seeds.
+    let output = sim(&["run", "--groups", "--seeds", "1..161", "--json"]);
     assert_eq!(exit_code(&output), 0, "{}", text(&output));
     let summary = json(&output);
     let faults = &summary["faults"];
