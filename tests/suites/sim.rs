@@ -256,7 +256,7 @@ fn ten_simulated_hours_pass_with_full_coverage() {
 #[test]
 #[ignore = "builds the simulator and takes minutes"]
 fn groups_that_share_a_log_pass_with_full_coverage() {
-    // The rarest event, "full disk freed", occurs in about one of 60 seeds.
+    // "full disk freed" occurs in only about one of 60 seeds.
     let output = sim(&["run", "--groups", "--seeds", "1..161", "--json"]);
     assert_eq!(exit_code(&output), 0, "{}", text(&output));
     let summary = json(&output);

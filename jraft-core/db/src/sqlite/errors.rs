@@ -79,8 +79,9 @@ pub(super) fn io_error(error: Error) -> io::Error {
     }
 }
 
-/// Adds the extended result code to the message. SQLite calls every failed file operation a "disk
-/// I/O error", and only the code tells which one it was.
+/// Adds the extended result code to the message of an I/O error.
+///
+/// SQLite uses the same message for all I/O errors. The code identifies the operation that failed.
 fn with_code(error: &Error, code: i32) -> Error {
     let message = format!("{error} (code {code} in https://sqlite.org/rescode.html)");
     Error::SqliteFailure(ffi::Error::new(code), Some(message))
