@@ -1,6 +1,7 @@
 #!/bin/bash
 # Runs all benchmarks of docs/benchmarks.md one after the other, and rewrites its data, tables and
-# charts. The results for state on disk are only printed. Each of the scripts has --help.
+# charts. The results for state on disk and for SQLite are only printed. Each of the scripts has
+# --help.
 #
 # Requires Rust, Go, Python 3, a JDK, Maven, and Redis or Valkey. Keep the machine idle meanwhile.
 set -eu
@@ -24,4 +25,6 @@ jraft-example/kv/scripts/bench.py --rounds "$ROUNDS" --seconds 2 --keys 200000 -
   set:64 set:512 set:64:16 get:64
 tests/bench/chart.py
 tests/bench/on-disk.py --only restart --mib 256 --store sqlite rows
+tests/bench/on-disk.py --only random --store sqlite rows
+tests/bench/on-disk.py --only callers --store sqlite
 tests/bench/sqlite.sh
