@@ -30,7 +30,7 @@ defaults:
 env:
   CARGO_TERM_COLOR: always
   # Pinned, so that a Rust release with new lints does not fail unrelated changes.
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
   # Must emit a rustdoc JSON format that the pinned cargo-public-api can read.
   JRAFT_NIGHTLY_TOOLCHAIN: nightly-2026-05-20
   JRAFT_FUZZ_SECONDS: ${{ inputs.fuzz-seconds }}
@@ -93,17 +93,21 @@ jobs:
         with:
           tool: ${{ steps.tools.outputs.crate }}
 
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+
       - if: startsWith(inputs.stage, 'interop') || inputs.stage == 'seata' || inputs.stage == 'kv-libraries'
         uses: actions/setup-java@v5
         with:
           distribution: temurin
-          java-version: "17"
+          java-version: "25"
           cache: maven
 
       - if: inputs.stage == 'kv-libraries'
         uses: actions/setup-node@v5
         with:
-          node-version: "22"
+          node-version: "26"
 
       - uses: Swatinem/rust-cache@v2
         with:

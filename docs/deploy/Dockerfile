@@ -1,6 +1,6 @@
 # jraft-kv, the counter example and jraft-admin. Build from the repository root:
 #   docker build -f docs/deploy/Dockerfile -t jraft .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /jraft
 COPY . .
 RUN cargo build --profile deploy --locked -p jraft-example -p jraft-kv -p jraft-admin \

@@ -198,6 +198,7 @@ fn shutdown_skips_backlog_and_completes_every_proposal() {
 /// A waker that does nothing. Its `Arc` count shows how many clones of it are registered.
 struct CountedWaker;
 
+#[expect(clippy::manual_noop_waker, reason = "the clones of `Waker::noop` cannot be counted")]
 impl Wake for CountedWaker {
     fn wake(self: Arc<Self>) {}
 }

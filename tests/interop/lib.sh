@@ -18,7 +18,7 @@ require() { # COMMAND DESCRIPTION PACKAGE
   exit 2
 }
 require_java() {
-  require javac "a JDK, 11 or newer" default-jdk-headless
+  require javac "a JDK, 25 or newer" openjdk-25-jdk-headless
   require mvn Maven maven
 }
 

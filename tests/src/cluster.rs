@@ -53,7 +53,7 @@ impl StateMachine for Recorder {
         let numbers: Vec<u8> =
             self.history.numbers().into_iter().flat_map(i64::to_be_bytes).collect();
         let save = SaveSnapshot::new(move |writer| Ok(writer.write("numbers", &numbers)?));
-        Some(save).filter(|_| self.has_snapshots)
+        self.has_snapshots.then_some(save)
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {

@@ -18,14 +18,16 @@ pub fn program(name: &str) -> PathBuf {
         let command = ["build", "--workspace", "--features=jraft-bench/sqlite"];
         let output = cargo(&[command, targets].concat());
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        profile_dir(&std::env::current_exe().unwrap()).to_owned()
+        profile_dir()
     });
     dir.join(name)
 }
 
-/// Returns `target/PROFILE`, given the path `target/PROFILE/deps/TEST` of a test binary.
-fn profile_dir(test: &Path) -> &Path {
-    test.ancestors().nth(2).unwrap()
+/// Returns `target/PROFILE`. Cargo builds this test in the directory `build` below it.
+fn profile_dir() -> PathBuf {
+    let test = std::env::current_exe().unwrap();
+    let build_dir = test.ancestors().find(|dir| dir.ends_with("build")).unwrap();
+    build_dir.parent().unwrap().to_owned()
 }
 
 /// Runs Cargo on this repository, with the profile and target directory of this test.
@@ -39,7 +41,7 @@ pub fn cargo_in(workspace: &Path, target: &Path, arguments: &[&str]) -> Output {
     let (name, rest) = arguments.split_first().unwrap();
     // With `--locked`, Cargo needs the network only for packages that are not cached.
     command.args([name, "--locked", "--target-dir"]).arg(target);
-    let is_release_test = profile_dir(&std::env::current_exe().unwrap()).ends_with("release");
+    let is_release_test = profile_dir().ends_with("release");
     if is_release_test && !rest.contains(&"--profile") {
         command.arg("--release");
     }
@@ -50,7 +52,7 @@ pub fn cargo_in(workspace: &Path, target: &Path, arguments: &[&str]) -> Output {
 
 /// Returns the target directory of this test.
 pub fn target_dir() -> PathBuf {
-    profile_dir(&std::env::current_exe().unwrap()).parent().unwrap().to_owned()
+    profile_dir().parent().unwrap().to_owned()
 }
 
 /// Builds the simulator as `cargo sim` does, regardless of the test profile, and returns its path.

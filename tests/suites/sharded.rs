@@ -150,7 +150,6 @@ impl Site {
     }
 
     #[track_caller]
-    #[expect(clippy::print_stdout, reason = "a test that times out must show the last problems")]
     fn wait_for_status(&self, condition: impl Fn(&Value) -> bool) -> Value {
         let mut printed = Value::Null;
         poll_every(Duration::from_millis(200), "the status matches", TIMEOUT, || {

@@ -22,7 +22,7 @@ pub(crate) enum ShapeError {
 /// number. Other malformed input passes this check, and is left for the decoder to reject.
 pub(super) fn check_depth_and_length(mut bytes: &[u8]) -> Result<(), ShapeError> {
     // The number of values remaining at each nesting level.
-    let mut pending = SmallVec::<[u64; 8]>::from_slice(&[1]);
+    let mut pending = SmallVec::<u64, 8>::from([1]);
     while let Some(remaining) = pending.last_mut() {
         if *remaining == 0 {
             pending.pop();

@@ -5,7 +5,7 @@ For each library, a program in libraries/ repeats a round of checks with concurr
 machines. Meanwhile, this script kills the third machine, which leads shard 0. No client may get an
 error. Everything runs with 1 shard and with 8 shards, unless JRAFT_KV_SHARDS is set.
 
-Needs Python 3.10 with venv, Go, Node.js 22 with npm, and JDK 17 with Maven. Installs the libraries
+Needs Python 3.15 with venv, Go, Node.js 26 with npm, and JDK 25 with Maven. Installs the libraries
 in target/kv-scripts/libraries.
 """
 

@@ -8,7 +8,7 @@
 # The run fails if a test fails, if an entry of skip.txt matches no test, or if fewer tests pass
 # than expected. The output is saved in target/kv-scripts/redis-suite.log.
 #
-# Needs Python 3.9 and Tcl 8.6. Downloads Debian's source package of Redis with apt-get, without
+# Needs Python 3.15 and Tcl 8.6. Downloads Debian's source package of Redis with apt-get, without
 # root and without changing the system's sources.
 #
 # Environment: see `cluster.py --help`, and

@@ -8,7 +8,7 @@ take locks that expire, and increment counters, also by script.
 Fails if a counter is wrong, a process exits by itself, the cluster does not recover from a fault,
 or the replicas differ at the end. Writes soak.csv and soak.png to target/kv-scripts.
 
-Needs Linux, root, iproute2, nftables, Python 3.11 and matplotlib. Uses its own network namespace.
+Needs Linux, root, iproute2, nftables, Python 3.15 and matplotlib. Uses its own network namespace.
 """
 
 import asyncio

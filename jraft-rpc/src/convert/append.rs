@@ -285,7 +285,7 @@ struct RawRequest<'a> {
     /// The entries, still without their indexes and payloads.
     entries: Vec<LogEntry>,
     /// The `data_len` of each entry.
-    data_lens: SmallVec<[usize; 4]>,
+    data_lens: SmallVec<usize, 4>,
     metas_bytes: usize,
     data: Option<Range<usize>>,
     is_peer_unhealthy: bool,

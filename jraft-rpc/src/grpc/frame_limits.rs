@@ -34,7 +34,7 @@ pub(crate) struct FrameLimits {
     /// The bytes until the current part of that frame ends.
     part_remaining: usize,
     /// What has arrived of the header of the next frame.
-    next_header: SmallVec<[u8; FRAME_HEADER_LEN]>,
+    next_header: SmallVec<u8, FRAME_HEADER_LEN>,
 }
 
 #[derive(Default)]

@@ -69,7 +69,7 @@ impl PortLimits {
         let increment = |busy_connections| {
             (busy_connections < self.max_busy_connections).then_some(busy_connections + 1)
         };
-        self.busy_connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).is_ok()
+        self.busy_connections.try_update(Ordering::Relaxed, Ordering::Relaxed, increment).is_ok()
     }
 
     /// Reverts [`Self::try_add_busy_connection`].

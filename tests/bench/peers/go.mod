@@ -1,6 +1,6 @@
 module jraft/peers
 
-go 1.26.8
+go 1.27
 
 require (
 	github.com/hashicorp/raft v1.7.3

@@ -10,8 +10,7 @@
     <jraft.version>1.4.1</jraft.version>
     <!-- Keeps build output out of the source tree. -->
     <out>${project.basedir}/../../../target/interop/sofa-jraft-${jraft.version}</out>
-    <maven.compiler.source>11</maven.compiler.source>
-    <maven.compiler.target>11</maven.compiler.target>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
   <dependencies>

@@ -9,8 +9,7 @@
     <seata.version>2.0.0</seata.version>
     <!-- Keeps build output out of the source tree. -->
     <out>${project.basedir}/../../../target/interop/seata</out>
-    <maven.compiler.source>11</maven.compiler.source>
-    <maven.compiler.target>11</maven.compiler.target>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
   <dependencies>

@@ -203,7 +203,6 @@ impl Process {
 }
 
 impl Drop for Process {
-    #[expect(clippy::print_stderr, reason = "the test harness captures it")]
     fn drop(&mut self) {
         // The process may have exited already.
         drop(self.child.kill());

@@ -11,7 +11,7 @@ use jraft_spi::{LogEntry, LogIndex};
 use smallvec::SmallVec;
 
 /// Consecutive slices. With many groups there is usually one.
-pub type EntrySlices = SmallVec<[EntrySlice; 1]>;
+pub type EntrySlices = SmallVec<EntrySlice, 1>;
 
 /// A non-empty range of entries in a shared batch.
 #[derive(Clone, Debug)]

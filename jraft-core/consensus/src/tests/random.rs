@@ -181,8 +181,8 @@ pub(super) fn run_random_schedule(seed: u64, steps: usize, data_loss: DataLoss) 
     if has_snapshots {
         group.enable_snapshots();
     }
-    for i in 0..size {
-        group.members[i].is_disk_paused = rng.chance(80);
+    for member in &mut group.members[..size] {
+        member.is_disk_paused = rng.chance(80);
     }
     let mut wipe_rng = TestRng(SeededRng::new(seed).stream("wipes"));
     if data_loss != DataLoss::Never {

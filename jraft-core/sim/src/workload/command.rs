@@ -91,11 +91,8 @@ pub(crate) const OUTPUT_BYTES: usize = 24;
 
 /// Decodes the first `N` little-endian words.
 pub(crate) fn decode_words<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
-    let mut words = [0; N];
-    for (word, bytes) in words.iter_mut().zip(bytes.get(..8 * N)?.chunks_exact(8)) {
-        *word = u64::from_le_bytes(bytes.try_into().ok()?);
-    }
-    Some(words)
+    let (words, _) = bytes.as_chunks();
+    Some(words.first_chunk()?.map(u64::from_le_bytes))
 }
 
 /// The length of an encoded [`Command`], without padding.

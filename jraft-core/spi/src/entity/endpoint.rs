@@ -93,7 +93,7 @@ const MAX_PARTS: usize = 4;
 pub(super) struct Parts<'a> {
     pub(super) host: &'a str,
     /// The parts after the host.
-    pub(super) rest: SmallVec<[&'a str; MAX_PARTS]>,
+    pub(super) rest: SmallVec<&'a str, MAX_PARTS>,
     /// What is being parsed, such as "endpoint". Used in error messages.
     kind: &'static str,
     text: &'a str,

@@ -7,6 +7,7 @@
 use std::io;
 
 use bytes::Bytes;
+use digest_io::IoWrapper;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
@@ -319,9 +320,9 @@ impl FileChecksum {
 ///
 /// Returns the error from `write`.
 pub fn sha256(write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>) -> io::Result<Bytes> {
-    let mut sum = Sha256::default();
+    let mut sum = IoWrapper(Sha256::default());
     write(&mut sum)?;
-    Ok(Bytes::copy_from_slice(&sum.finalize()))
+    Ok(Bytes::copy_from_slice(&sum.0.finalize()))
 }
 
 #[cfg(test)]

@@ -12,11 +12,11 @@ use crate::command::result::{CommandResult, FAILURE_PREFIX};
 /// A caller takes a missing reply to mean that its command was applied. An error therefore loses
 /// only its message, and keeps its [`FAILURE_PREFIX`].
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct StoredReply(Option<SmallVec<[u8; 16]>>);
+pub(super) struct StoredReply(Option<SmallVec<u8, 16>>);
 
 impl StoredReply {
     pub(super) fn new(reply: &[u8]) -> Self {
-        Self(Some(SmallVec::from_slice(reply)))
+        Self(Some(SmallVec::from(reply)))
     }
 
     /// Returns what remains of `reply` if the table has no room for it.

@@ -54,7 +54,7 @@ pub(crate) struct BatchCommand<'a> {
 }
 
 /// With many groups, most batches are short.
-pub(crate) type BatchCommands<'a> = smallvec::SmallVec<[BatchCommand<'a>; 4]>;
+pub(crate) type BatchCommands<'a> = smallvec::SmallVec<BatchCommand<'a>, 4>;
 
 pub(crate) fn encode_request(header: &BatchHeader, commands: &[BatchCommand<'_>]) -> Vec<u8> {
     let len: usize = commands.iter().map(|command| COMMAND_OVERHEAD + command.envelope.len()).sum();
@@ -197,7 +197,7 @@ mod tests {
         let rest = b"\0\0\0\x03a:1\0\0\0\0\0\0\0\x06\0\0\0\x07\0\0\0\x06\x01\x00body";
         let bytes = [&[1][..], &numbers, rest].concat();
         assert_eq!(encode_request(&header(), &[COMMAND]), bytes);
-        assert_eq!(decode_request(&bytes).unwrap(), (header(), smallvec::smallvec![COMMAND]));
+        assert_eq!(decode_request(&bytes).unwrap(), (header(), [COMMAND].into()));
         let valid_prefixes = (0..bytes.len()).filter(|len| decode_request(&bytes[..*len]).is_ok());
         assert_eq!(valid_prefixes.collect::<Vec<_>>(), [encode_request(&header(), &[]).len()]);
     }

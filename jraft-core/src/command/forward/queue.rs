@@ -35,7 +35,7 @@ const COMMAND_OVERHEAD_BYTES: usize = 256;
 
 pub(crate) type ProposeResult = Result<AppliedReply, Error>;
 /// With many groups, most commands complete alone.
-pub(crate) type CommandResults = SmallVec<[(Command, ProposeResult); 1]>;
+pub(crate) type CommandResults = SmallVec<(Command, ProposeResult), 1>;
 
 /// A command whose caller has no result yet.
 pub(crate) struct Command {

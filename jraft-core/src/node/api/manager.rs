@@ -20,7 +20,7 @@ use crate::sync::RwLock;
 
 /// The local nodes of a group, ordered by ID. The usual single node is stored inline, because every
 /// request looks it up.
-type GroupNodes = SmallVec<[(PeerId, Node); 1]>;
+type GroupNodes = SmallVec<(PeerId, Node), 1>;
 
 /// The registry of the nodes in one [`Runtime`](crate::Runtime).
 ///

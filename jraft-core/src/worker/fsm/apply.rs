@@ -24,7 +24,7 @@ const READ_LIMIT: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
 /// The proposed tasks that are waiting for these entries to be applied, in log order.
 type PendingTasks = Peekable<std::vec::IntoIter<AcceptedTask>>;
 /// With many groups, most batches have one entry.
-type Slots = smallvec::SmallVec<[Slot; 1]>;
+type Slots = smallvec::SmallVec<Slot, 1>;
 
 impl FsmWorker {
     /// Applies a range of committed entries and completes their tasks. The range is skipped if the

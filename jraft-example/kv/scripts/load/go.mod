@@ -1,6 +1,6 @@
 module jraft/kv-load
 
-go 1.26.8
+go 1.27
 
 tool go.etcd.io/etcd/server/v3
 

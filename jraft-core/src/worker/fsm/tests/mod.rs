@@ -168,7 +168,7 @@ fn halted_state_machine_only_receives_shutdown() {
         FsmCommand::RunWaiters
     };
     let conf_entry = LogEntry::configuration(id(5, 7), EntryPeers::default());
-    let slices = smallvec::smallvec![EntrySlice::new(EntryBatch::new(vec![conf_entry]))];
+    let slices = [EntrySlice::new(EntryBatch::new(vec![conf_entry]))].into();
     let range = ApplyRange { from_disk: None, slices, upto: LogIndex(5), tasks: Vec::new() };
     let leader_start = |term| FsmCommand::Notice(FsmNotice::LeaderStart(Term(term)));
     // Entry 3 of term 7 is `FAILING_ENTRY`, so the first `apply` halts the state machine.
@@ -207,7 +207,7 @@ fn apply(first: u64, terms: &[u64]) -> FsmCommand {
     let entry = |(index, term): (u64, &u64)| LogEntry::data(id(index, *term), Vec::new().into());
     let entries: Vec<LogEntry> = (first..).zip(terms).map(entry).collect();
     let upto = LogIndex(first + terms.len() as u64 - 1);
-    let slices = smallvec::smallvec![EntrySlice::new(EntryBatch::new(entries))];
+    let slices = [EntrySlice::new(EntryBatch::new(entries))].into();
     FsmCommand::Apply(ApplyRange { from_disk: None, slices, upto, tasks: Vec::new() })
 }
 

@@ -38,10 +38,10 @@ pub(crate) fn check(applied: u64, file: &mut impl Read) -> io::Result<()> {
 fn fill(block: &mut [u8], applied: u64, number: u32) {
     let first =
         applied.wrapping_shl(24).wrapping_add(number.into()).wrapping_mul(BLOCK_SIZE as u64);
-    for (word, counter) in block.chunks_exact_mut(8).zip(first..) {
+    for (word, counter) in block.as_chunks_mut().0.iter_mut().zip(first..) {
         let mixed = counter.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        word.copy_from_slice(&(mixed ^ (mixed >> 27)).to_le_bytes());
+        *word = (mixed ^ (mixed >> 27)).to_le_bytes();
     }
 }
 
