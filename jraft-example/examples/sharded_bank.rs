@@ -1,12 +1,12 @@
 //! A bank on SQLite, sharded over any number of machines. Start three, each in its own terminal:
 //!
 //! ```sh
-//! cargo run --example sharded_bank -- serve --seeds 127.0.0.1:8081 --raft 127.0.0.1:8081 --data data/b1
-//! cargo run --example sharded_bank -- serve --seeds 127.0.0.1:8081 --raft 127.0.0.1:8082 --data data/b2
-//! cargo run --example sharded_bank -- serve --seeds 127.0.0.1:8081 --raft 127.0.0.1:8083 --data data/b3
+//! cargo run -F sqlite --example sharded_bank -- serve --seeds 127.0.0.1:8081 --raft 127.0.0.1:8081 --data data/b1
+//! cargo run -F sqlite --example sharded_bank -- serve --seeds 127.0.0.1:8081 --raft 127.0.0.1:8082 --data data/b2
+//! cargo run -F sqlite --example sharded_bank -- serve --seeds 127.0.0.1:8081 --raft 127.0.0.1:8083 --data data/b3
 //! cargo run -p jraft-admin -- 127.0.0.1:8081 cluster init --shards 16
-//! cargo run --example sharded_bank -- transfer 127.0.0.1:8081 cash ann 100
-//! cargo run --example sharded_bank -- balance 127.0.0.1:8081 ann
+//! cargo run -F sqlite --example sharded_bank -- transfer 127.0.0.1:8081 cash ann 100
+//! cargo run -F sqlite --example sharded_bank -- balance 127.0.0.1:8081 ann
 //! ```
 //!
 //! There are no transactions across shards. A transfer debits one account and adds a row to an

@@ -37,6 +37,6 @@ pub mod settings;
 pub struct Readme;
 
 /// Compiles the complete programs of the book as doctests.
-#[cfg(doctest)]
+#[cfg(all(doctest, feature = "sqlite"))]
 #[doc = include_str!("../../docs/develop/programs.md")]
 pub struct Programs;

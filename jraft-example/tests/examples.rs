@@ -40,6 +40,7 @@ fn example(name: &str) -> PathBuf {
     // Without `-p`, Cargo selects the same features as `cargo test`, and reuses its libraries.
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--locked", "--example", name]);
+    cargo.args(cfg!(feature = "sqlite").then_some("--features=jraft-example/sqlite"));
     cargo.arg("--target-dir").arg(profile_dir.parent().unwrap());
     cargo.args(profile_dir.ends_with("release").then_some("--release"));
     let output = run(cargo.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")));
@@ -214,6 +215,7 @@ fn election_replaces_killed_leader() {
     assert_ne!(terms[0], terms[1]);
 }
 
+#[cfg(feature = "sqlite")]
 #[test]
 fn bank_survives_restarts_and_loss_of_database() {
     let dir = tempfile::tempdir().unwrap();

@@ -165,7 +165,7 @@ fn demo_is_built_without_tls_databases_or_simulator_hooks() {
 }
 
 #[test]
-fn tests_reuse_third_party_crates_of_demo_and_need_no_benchmark_or_generator() {
+fn tests_reuse_third_party_crates_of_demo_and_need_no_benchmark_generator_or_c_compiler() {
     let third_party_crates = |edges| -> BTreeSet<String> {
         let tree = tree_of_default_members(&["-e", edges, "--prefix", "none", "-f", "{p} [{f}]"]);
         let lines = tree.lines().filter(|line| !line.starts_with("jraft-"));
@@ -175,7 +175,7 @@ fn tests_reuse_third_party_crates_of_demo_and_need_no_benchmark_or_generator() {
     let for_tests = third_party_crates("normal,build,dev");
     let compiled_twice: Vec<&String> = for_demo.difference(&for_tests).collect();
     assert!(compiled_twice.is_empty(), "see tests/scripts/Cargo.toml: {compiled_twice:#?}");
-    for name in ["criterion ", "prost-build ", "protox "] {
+    for name in ["cc ", "criterion ", "prost-build ", "protox "] {
         assert!(!for_tests.iter().any(|line| line.starts_with(name)), "{name}");
     }
 }
