@@ -9,7 +9,10 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+pub use jraft_consensus::peer_reports::versions::{FIRST_PROTOCOL_VERSION, PROTOCOL_VERSION};
 use jraft_spi::env::BoxFuture;
+pub use jraft_spi::format::{Format, UnsupportedFormat};
+pub use jraft_spi::message::SupportedVersions;
 use jraft_spi::rpc::{RaftClientService, RaftRpcFactory};
 use jraft_spi::{Endpoint, GroupId, ParseError, PeerId};
 #[cfg(feature = "wal")]
@@ -26,6 +29,7 @@ use crate::backup::{BackupError, Description, Target};
 #[cfg(feature = "wal")]
 pub use crate::backup::{
     download::{Downloaded, Sources, newest_copy},
+    json::decode_json,
     stopped::{OpenDatabase, StoppedDatabase, StoppedDirectory, StoppedReplica},
     target::Part,
 };
@@ -75,6 +79,8 @@ pub trait RaftGroupBuilderExt: Sized {
 
     fn bootstrap_on_request(self) -> Self;
 
+    fn limit_versions(self, limit: impl Fn() -> SupportedVersions + Send + Sync + 'static) -> Self;
+
     #[cfg(feature = "wal")]
     fn recover_once_from(self, snapshot: std::path::PathBuf) -> Self;
 
@@ -92,6 +98,10 @@ impl RaftGroupBuilderExt for RaftGroupBuilder {
 
     fn bootstrap_on_request(self) -> Self {
         Self::bootstrap_on_request(self)
+    }
+
+    fn limit_versions(self, limit: impl Fn() -> SupportedVersions + Send + Sync + 'static) -> Self {
+        Self::limit_versions(self, limit)
     }
 
     #[cfg(feature = "wal")]

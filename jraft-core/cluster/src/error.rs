@@ -101,6 +101,17 @@ impl Error {
         self
     }
 
+    /// Like [`Self::map_message`], for advice about a broken file. A file of a newer build is intact.
+    pub(crate) fn map_message_unless_unsupported(
+        self,
+        rewrite: impl FnOnce(&str) -> String,
+    ) -> Self {
+        match self.source_as::<std::io::Error>().map(std::io::Error::kind) {
+            Some(std::io::ErrorKind::Unsupported) => self,
+            _ => self.map_message(rewrite),
+        }
+    }
+
     /// Returns the message and the source, for an error of another variant.
     fn into_details(self) -> ErrorDetails {
         match self {

@@ -4,7 +4,7 @@ use std::path::{Component, Path, PathBuf};
 
 use bytes::Bytes;
 use jraft_core::Runtime;
-use jraft_core::internal::RuntimeExt;
+use jraft_core::internal::{Format, RuntimeExt, decode_json};
 use jraft_core::storage::{Disk, StorageError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -58,9 +58,13 @@ impl DiskPath {
         self.run(|disk, path| Ok(disk.remove_tree(path)?)).await
     }
 
-    pub(crate) async fn read_json<T: DeserializeOwned + Send + 'static>(&self) -> Result<T> {
-        self.run(|disk, path| {
-            serde_json::from_slice(&disk.read_file(path, MAX_JSON_BYTES)?).map_err(Error::storage)
+    /// Reads a JSON object that has a version of `format`.
+    pub(crate) async fn read_json<T: DeserializeOwned + Send + 'static>(
+        &self,
+        format: Format,
+    ) -> Result<T> {
+        self.run(move |disk, path| {
+            decode_json(&disk.read_file(path, MAX_JSON_BYTES)?, &format).map_err(Error::storage)
         })
         .await
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use jraft_core::internal::FIRST_PROTOCOL_VERSION;
 use jraft_core::internal::health::DISK_STALL_LIMIT;
 use jraft_core::members::Endpoint;
 use jraft_core::rpc::{Access, Identity, RpcError, UserMessage};
@@ -111,6 +112,9 @@ pub(crate) struct Report {
     pub(crate) machine: Machine,
     /// The application version of its binary.
     pub(crate) app_version: u32,
+    /// The protocol version of its binary. A build with the first one does not send this.
+    #[serde(default = "first_protocol_version")]
+    pub(crate) protocol_version: u32,
     /// The highest application version that its shards have reached. It is 0 while the placement
     /// records the version of the binary as active, because no shard can then be ahead of that.
     pub(crate) shard_app_version: u32,
@@ -128,6 +132,10 @@ pub(crate) struct Report {
     /// The version of this library.
     pub(crate) library_version: String,
     pub(crate) health: Health,
+}
+
+const fn first_protocol_version() -> u32 {
+    FIRST_PROTOCOL_VERSION
 }
 
 /// What a machine has observed of itself and of the others.

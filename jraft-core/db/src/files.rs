@@ -5,6 +5,7 @@ use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use jraft_core::internal::Format;
 use jraft_core::internal::platform::{open_dir, private_file};
 
 /// An import commits after this many bytes, because a transaction is held in memory.
@@ -78,15 +79,29 @@ pub(crate) fn read_array<const N: usize>(input: &mut dyn BufRead) -> io::Result<
     Ok(bytes)
 }
 
-/// Reads the first line of an export, which names its format.
-pub(crate) fn check_format(input: &mut dyn BufRead, expected: &str) -> io::Result<()> {
-    let mut line = Vec::new();
-    input.take(64).read_until(b'\n', &mut line)?;
-    let found = String::from_utf8_lossy(&line);
-    if found != expected {
-        return Err(io::Error::other(format!(
-            "the data is from another store: expected the format {expected:?}, found {found:?}"
-        )));
+/// The first line of an export, such as `jraft rows 1`.
+pub(crate) struct ExportHeader {
+    pub(crate) store: &'static str,
+    pub(crate) format: Format,
+}
+
+impl ExportHeader {
+    pub(crate) fn write(&self, output: &mut dyn Write) -> io::Result<()> {
+        writeln!(output, "jraft {} {}", self.store, self.format.newest())
     }
-    Ok(())
+
+    /// Reads the line, and fails unless this build of the store can import the rest.
+    pub(crate) fn check(&self, input: &mut dyn BufRead) -> io::Result<()> {
+        let mut line = Vec::new();
+        input.take(64).read_until(b'\n', &mut line)?;
+        let found = String::from_utf8_lossy(&line);
+        let expected = format!("jraft {} ", self.store);
+        let version = found.strip_prefix(&expected).and_then(|rest| rest.strip_suffix('\n'));
+        let Some(Ok(version)) = version.map(str::parse::<u32>) else {
+            return Err(io::Error::other(format!(
+                "the data is from another store: expected the format {expected:?}, found {found:?}"
+            )));
+        };
+        self.format.check(version).map_err(io::Error::other)
+    }
 }

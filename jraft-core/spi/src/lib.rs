@@ -19,6 +19,8 @@ mod conf;
 mod entity;
 pub mod env;
 mod error;
+#[doc(hidden)]
+pub mod format;
 pub mod identity;
 #[doc(hidden)]
 pub mod message;

@@ -91,6 +91,19 @@ impl Inventory {
         group.nodes.insert(id, report);
     }
 
+    /// Describes each process that runs, but whose report this build cannot decode. Its groups may
+    /// need any other process.
+    pub fn unreadable_processes(&self) -> Vec<String> {
+        let describe = |(process, listing): (&Endpoint, &Listing)| {
+            let error = listing.error().filter(|error| error.is(RaftError::EINVAL))?;
+            Some(format!(
+                "cannot read the state of {process}, which may run an incompatible build of jraft: {}",
+                error.message()
+            ))
+        };
+        self.processes.iter().filter_map(describe).collect()
+    }
+
     /// Returns whether `process` is a member of at least one group.
     pub fn has_member_at(&self, process: &Endpoint) -> bool {
         self.groups.values().any(|group| group.member_at(process).is_some())

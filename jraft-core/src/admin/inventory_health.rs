@@ -33,6 +33,9 @@ pub struct InventoryHealth {
     pub groups: Vec<GroupHealth>,
     #[serde(skip)]
     collected_at: MonoTime,
+    /// See [`Inventory::unreadable_processes`].
+    #[serde(skip)]
+    unreadable_processes: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -97,6 +100,7 @@ impl InventoryHealth {
             problems: shared_problems(&groups),
             groups,
             collected_at: now,
+            unreadable_processes: inventory.unreadable_processes(),
         };
         health.summary = health.summarize(inventory.selected.as_ref());
         health
@@ -109,6 +113,9 @@ impl InventoryHealth {
 
     /// Returns why `process`, or with `None` some process, must not be stopped now.
     pub fn restart_problems(&self, process: Option<&Endpoint>) -> Vec<String> {
+        if !self.unreadable_processes.is_empty() {
+            return self.unreadable_processes.clone();
+        }
         if self.groups.is_empty() {
             return vec![self.summary.clone()];
         }

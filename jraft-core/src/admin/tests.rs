@@ -72,6 +72,18 @@ fn problems(inventory: &Inventory) -> Vec<String> {
 }
 
 #[test]
+fn no_restart_is_permitted_while_a_report_cannot_be_decoded() {
+    let mut inventory = healthy_inventory();
+    let process = "a:1".parse().unwrap();
+    assert_eq!(assess(&inventory).restart_problems(Some(&process)), [""; 0]);
+    for peer in ["b:1", "c:1"] {
+        set_listing(&mut inventory, peer, failed(RaftError::EINVAL));
+    }
+    let problems = assess(&inventory).restart_problems(Some(&process));
+    assert!(problems.first().is_some_and(|text| text.starts_with("cannot read the state of b:1")));
+}
+
+#[test]
 fn reason_that_a_warning_quotes_is_not_repeated() {
     let warning = "no leader since it started: the database is lost";
     let mut inventory = healthy_inventory();

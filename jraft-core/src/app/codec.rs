@@ -7,6 +7,7 @@
 use std::any::type_name;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use jraft_spi::format::{Format, UnsupportedFormat};
 use jraft_spi::{LogIndex, RaftError, Status};
 use rmp_serde::config::BytesMode;
 use serde::Serialize;
@@ -17,8 +18,8 @@ use super::strict;
 use crate::command::FAILURE_PREFIX;
 use crate::error::{CommandError, Error};
 
-/// The encoding version: the first byte of an encoded state.
-const VERSION: u8 = 1;
+/// Its version is the first byte of an encoded state.
+const STATE_FORMAT: Format = Format::new("state of an `App`", 1..=1);
 /// The start of the reply to a command that was applied, but whose reply could not be encoded. The
 /// error follows. Like [`FAILURE_PREFIX`], this starts no MessagePack value.
 const UNENCODABLE_PREFIX: [u8; 2] = [0xc1, 0];
@@ -30,8 +31,8 @@ const MIN_REPLY_BUFFER: usize = 64;
 /// An error from decoding a command, reply or state.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CodecError {
-    #[error("unknown encoding version {0}; does the group contain a newer binary?")]
-    Version(u8),
+    #[error("{0}")]
+    Format(#[from] UnsupportedFormat),
     #[error("empty input")]
     Empty,
     #[error("{0}")]
@@ -158,18 +159,16 @@ pub(crate) fn decode_reply<O: DeserializeOwned>(bytes: &[u8], index: LogIndex) -
 
 /// Encodes the state for a snapshot.
 pub(super) fn encode_state(state: &impl Serialize) -> Result<Vec<u8>, rmp_serde::encode::Error> {
-    let mut bytes = vec![VERSION];
+    let mut bytes = vec![STATE_FORMAT.newest()];
     rmp_serde::encode::write_named(&mut bytes, state)?;
     Ok(bytes)
 }
 
 /// Decodes the state from a snapshot. Fails if it has an unknown field.
 pub(super) fn decode_state<A: DeserializeOwned>(bytes: &[u8]) -> Result<A, CodecError> {
-    match bytes {
-        [VERSION, body @ ..] => decode_strictly(body),
-        [version, ..] => Err(CodecError::Version(*version)),
-        [] => Err(CodecError::Empty),
-    }
+    let (version, body) = bytes.split_first().ok_or(CodecError::Empty)?;
+    STATE_FORMAT.check(*version)?;
+    decode_strictly(body)
 }
 
 #[cfg(test)]

@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 use jraft_spi::env::Env;
+use jraft_spi::format::Format;
 use serde::{Deserialize, Serialize};
 
 use super::BackupError;
+use super::json::decode_json;
 use crate::command::app_version_in;
 use crate::service::Runtime;
 use crate::service::backup_dir::{Disk, with_path};
@@ -14,6 +16,7 @@ use crate::state_machine::LIBRARY_STATE_FILE;
 
 /// The file in the backup of a group. A restore ignores it.
 const MANIFEST: &str = "jraft.manifest.json";
+const FORMAT: Format = Format::new("manifest of a group's backup", 1..=1);
 const MAX_MANIFEST_BYTES: u64 = 1 << 20;
 /// More than the library's state can take.
 const MAX_LIBRARY_STATE_BYTES: u64 = 1 << 32;
@@ -23,19 +26,23 @@ const MAX_LIBRARY_STATE_BYTES: u64 = 1 << 32;
 #[non_exhaustive]
 pub struct Description {
     /// When the state was captured, by the clock of the program that took the backup. The format is
-    /// that of RFC 3339, as in `2027-01-04T19:16:26Z`.
+    /// that of RFC 3339, as in `2027-01-04T19:16:26Z`. Empty if the kind is
+    /// [unknown](BackupKind::Unknown).
+    #[serde(default)]
     pub taken_at: String,
     /// Which writes the backup has.
+    #[serde(default)]
     pub kind: BackupKind,
     /// The application version that the data has reached. No older binary can restore it. `None`
     /// for a `StateMachine`.
     pub app_version: Option<u32>,
     /// The groups, or the directories of the shards, that were copied without a quorum.
+    #[serde(default)]
     pub without_quorum: Vec<String>,
 }
 
 /// Which writes a backup has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum BackupKind {
@@ -46,6 +53,10 @@ pub enum BackupKind {
     /// Each group is the newest copy in the directories of stopped members. It may lack its latest
     /// writes, and is as old as the stop of its member.
     Stopped,
+    /// The backup is that of a cluster, in the first format of its manifest, which records neither
+    /// the kind nor the time.
+    #[default]
+    Unknown,
 }
 
 impl Description {
@@ -70,13 +81,15 @@ impl Description {
 
 impl fmt::Display for Description {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "taken at {}, ", self.taken_at)?;
+        let time = &self.taken_at;
         match self.kind {
-            BackupKind::OneInstant => f.write_str("as of one instant")?,
+            BackupKind::OneInstant => write!(f, "taken at {time}, as of one instant")?,
             BackupKind::WithoutQuorum => {
-                write!(f, "without a quorum of {}", self.without_quorum.join(", "))?;
+                let groups = self.without_quorum.join(", ");
+                write!(f, "taken at {time}, without a quorum of {groups}")?;
             }
-            BackupKind::Stopped => f.write_str("from stopped processes")?,
+            BackupKind::Stopped => write!(f, "taken at {time}, from stopped processes")?,
+            BackupKind::Unknown => f.write_str("taken at an unknown time")?,
         }
         match self.app_version {
             Some(version) => write!(f, ", with app version {version}"),
@@ -89,7 +102,7 @@ impl fmt::Display for Description {
 /// snapshot or a converted database, which do not record that.
 ///
 /// # Errors
-/// Fails if the record cannot be read, or is corrupt.
+/// Fails if the record cannot be read, is corrupt, or is from a newer build of jraft.
 pub async fn describe(
     runtime: &Runtime,
     dir: impl Into<PathBuf>,
@@ -100,7 +113,7 @@ pub async fn describe(
             return Ok(None);
         }
         let json = disk.read_file(&path, MAX_MANIFEST_BYTES)?;
-        Ok(serde_json::from_slice(&json).map_err(|error| with_path(&error.into(), &path))?)
+        Ok(decode_json(&json, &FORMAT).map_err(|error| with_path(&error, &path))?)
     };
     runtime.with_disk(read).await?
 }

@@ -23,6 +23,7 @@
 
 mod description;
 pub(crate) mod download;
+pub(crate) mod json;
 pub(crate) mod stopped;
 pub(crate) mod target;
 

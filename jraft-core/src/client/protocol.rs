@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use jraft_spi::GroupId;
+use jraft_spi::format::Format;
 
 use crate::command::wire::{MalformedMessage, get_bytes, get_version, put_bytes};
 use crate::command::{CommandResult, RequestId, RequestKey, SessionCall};
@@ -34,7 +35,10 @@ pub(super) const MAX_CALLS: usize = 1024;
 pub(super) const CALL_OVERHEAD: usize = 40;
 /// An upper bound on the encoded size of a failed result.
 pub(super) const MAX_ERROR_BYTES: usize = 1024;
-const VERSION: u8 = 1;
+/// A member must serve every version since the first, and respond in that of the request. A client
+/// sends the oldest one that it can, because the machines of a cluster call each other during an
+/// upgrade.
+const FORMAT: Format = Format::new("client message", 1..=1);
 
 // The first byte of a call.
 const QUERY: u8 = 0;
@@ -87,7 +91,7 @@ pub(super) fn encode_request<'a>(
 ) -> Vec<u8> {
     let (min_calls, _) = calls.size_hint();
     let mut bytes = Vec::with_capacity(64 * (min_calls + 1));
-    bytes.put_u8(VERSION);
+    bytes.put_u8(FORMAT.newest());
     bytes.put_u64(header.history_id.map_or(0, NonZeroU64::get));
     bytes.put_u8(header.max_wait_ms);
     for call in calls {
@@ -115,7 +119,7 @@ pub(super) fn encode_request<'a>(
 pub(super) fn decode_request(
     mut bytes: &[u8],
 ) -> Result<(RequestHeader, Vec<Call<'_>>), MalformedMessage> {
-    get_version(&mut bytes, VERSION)?;
+    get_version(&mut bytes, &FORMAT)?;
     let header = RequestHeader {
         history_id: NonZeroU64::new(bytes.try_get_u64()?),
         max_wait_ms: bytes.try_get_u8()?,
@@ -173,7 +177,7 @@ pub(super) struct GroupInfo {
 
 pub(super) fn encode_response(info: &GroupInfo, results: &[CommandResult]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128 + 24 * results.len());
-    bytes.put_u8(VERSION);
+    bytes.put_u8(FORMAT.newest());
     bytes.put_u64(info.history_id.map_or(0, NonZeroU64::get));
     bytes.put_u32(info.max_bytes);
     bytes.put_u128(info.session.map_or(0, u128::from));
@@ -198,7 +202,7 @@ pub(super) fn decode_response(
     calls: usize,
 ) -> Result<(GroupInfo, Vec<CommandResult>), MalformedMessage> {
     let mut bytes = &body[..];
-    get_version(&mut bytes, VERSION)?;
+    get_version(&mut bytes, &FORMAT)?;
     let info = GroupInfo {
         history_id: NonZeroU64::new(bytes.try_get_u64()?),
         max_bytes: bytes.try_get_u32()?,

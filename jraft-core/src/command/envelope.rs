@@ -25,14 +25,17 @@
 //! The tests `envelope_encoding_is_stable` and `rejects_unknown_version_and_kind` check the format.
 
 use bytes::{BufMut, Bytes};
+use jraft_spi::format::{Format, UnsupportedFormat};
 use jraft_spi::message::SupportedVersions;
 
 use super::dedup::owner::Owner;
 use super::dedup::request_id::RequestId;
 use crate::state_machine::GroupTime;
 
-/// The encoding version. It is the first byte of every envelope and every encoded command result.
-pub(super) const ENCODING_VERSION: u8 = 1;
+/// The format of envelopes and of encoded command results.
+pub(super) const FORMAT: Format = Format::new("command envelope", 1..=1);
+/// Their first byte.
+pub(super) const ENCODING_VERSION: u8 = FORMAT.newest();
 const FORWARDED: u8 = 0x01;
 const REQUEST_ID: u8 = 0x02;
 const TIME: u8 = 0x04;
@@ -53,8 +56,8 @@ const TRIM: u8 = 4;
 /// An error from decoding an envelope, request or result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum EnvelopeError {
-    #[error("unknown encoding version {0}; does the group contain a newer binary?")]
-    Version(u8),
+    #[error("{0}")]
+    Format(#[from] UnsupportedFormat),
     #[error("truncated message ({0} bytes)")]
     Length(usize),
     #[error("unknown message kind {0}; does the group contain a newer binary?")]
@@ -139,8 +142,7 @@ impl TableSizes {
 impl Envelope {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, EnvelopeError> {
         let (flags, mut rest) = match bytes {
-            [ENCODING_VERSION, flags, rest @ ..] => (*flags, rest),
-            [version, _, ..] => return Err(EnvelopeError::Version(*version)),
+            [version, flags, rest @ ..] => FORMAT.check(*version).map(|()| (*flags, rest))?,
             truncated => return Err(EnvelopeError::Length(truncated.len())),
         };
         let length_error = EnvelopeError::Length(bytes.len());
@@ -411,7 +413,7 @@ mod tests {
         {
             assert_eq!(extract(payload), Ok(None));
         }
-        assert_eq!(extract(vec![2, 0]), Err(EnvelopeError::Version(2).to_string()));
+        assert_eq!(extract(vec![2, 0]), Err(FORMAT.check(2_u8).unwrap_err().to_string()));
     }
 
     #[test]
@@ -424,7 +426,7 @@ mod tests {
 
     #[test]
     fn rejects_unknown_version_and_kind() {
-        assert_eq!(Envelope::decode(&[2, 0]), Err(EnvelopeError::Version(2)));
+        assert_eq!(Envelope::decode(&[2, 0]), Err(FORMAT.check(2_u8).unwrap_err().into()));
         assert_eq!(Envelope::decode(&[1, 0x20]), Err(EnvelopeError::Kind(0x20)));
         assert_eq!(Envelope::decode(&[1, 0x0a]), Err(EnvelopeError::Kind(0x0a)));
         assert_eq!(Envelope::decode(&[1, 0x41]), Err(EnvelopeError::Kind(0x41)));

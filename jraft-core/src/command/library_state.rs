@@ -26,7 +26,7 @@ use super::hash_check::processor::spawn_periodic_check;
 use super::member::{ForwardingState, Member};
 use super::metadata::{self, Metadata};
 use super::result::CommandResult;
-use super::versions::spawn_version_recorder;
+use super::versions::{needs_migration, spawn_version_recorder};
 use crate::node::AppPart;
 use crate::state_machine::{
     ApplyError, Entries, GroupTime, LIBRARY_STATE_FILE, SaveSnapshot, SnapshotReader,
@@ -147,10 +147,10 @@ impl LibraryState {
 
     /// Records that all members run `versions`.
     fn raise_version(&mut self, versions: SupportedVersions) {
-        if versions.app_version > self.version {
-            self.version = versions.app_version;
+        if needs_migration(self.forwarding.recorded_versions(), versions) {
             self.forwarding.app_info.status.set_failure(AppPart::Migration, None);
         }
+        self.version = self.version.max(versions.app_version);
         self.forwarding
             .record_versions(SupportedVersions { app_version: self.version, ..versions });
     }

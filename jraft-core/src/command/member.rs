@@ -104,9 +104,10 @@ impl ForwardingState {
         *self.node.lock() = Some(node.clone());
     }
 
-    /// Returns the highest application version that this member may record as the leader.
-    pub(super) fn version_limit(&self) -> u32 {
-        self.version_limit.as_ref().map_or(u32::MAX, |limit| limit())
+    /// Returns the highest versions that this member may record as the leader.
+    pub(super) fn version_limit(&self) -> SupportedVersions {
+        let unlimited = SupportedVersions::from_numbers(u32::MAX, u32::MAX);
+        self.version_limit.as_ref().map_or(unlimited, |limit| limit())
     }
 
     /// Returns the timestamp of an entry that this member appends at the group time `now`.

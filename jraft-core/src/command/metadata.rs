@@ -8,14 +8,15 @@
 //! Integers are big-endian.
 
 use bytes::{Buf, BufMut};
+use jraft_spi::format::Format;
 use jraft_spi::message::SupportedVersions;
 
 use super::dedup::request_table::DedupTable;
 use super::dedup::sessions::SessionTable;
 use crate::state_machine::{ApplyError, GroupTime, SnapshotReader};
 
-/// The first byte of the file.
-const FORMAT: u8 = 5;
+/// Its version is the first byte of the file.
+const FORMAT: Format = Format::new("library state", 5..=5);
 
 /// The contents of the file.
 pub(super) struct Metadata {
@@ -31,7 +32,7 @@ pub(super) fn encode(
     dedup: &DedupTable,
     sessions: &SessionTable,
 ) -> Vec<u8> {
-    let mut bytes = vec![FORMAT];
+    let mut bytes = vec![FORMAT.newest()];
     bytes.put_u64(time.0);
     bytes.put_u32(versions.app_version);
     bytes.put_u32(versions.protocol_version);
@@ -54,10 +55,10 @@ pub(crate) fn app_version_of(snapshot: &SnapshotReader) -> Result<u32, ApplyErro
     Ok(load(snapshot, crate::state_machine::LIBRARY_STATE_FILE)?.versions.app_version)
 }
 
-/// Returns the application version in the contents of the file, unless they are corrupt.
+/// Returns the application version in the contents of the file, if this build can read them.
 #[cfg(feature = "wal")]
 pub(crate) fn app_version_in(bytes: &[u8]) -> Option<u32> {
-    Some(decode(bytes)?.versions.app_version)
+    Some(decode(bytes).ok()?.versions.app_version)
 }
 
 pub(super) fn load(snapshot: &SnapshotReader, file: &str) -> Result<Metadata, ApplyError> {
@@ -70,12 +71,15 @@ pub(super) fn load(snapshot: &SnapshotReader, file: &str) -> Result<Metadata, Ap
             sessions: SessionTable::default(),
         });
     }
-    let message = || format!("{file} is corrupt, or was written by another version of jraft");
-    decode(&snapshot.read(file)?).ok_or_else(|| ApplyError::new(message()))
+    decode(&snapshot.read(file)?).map_err(|error| ApplyError::new(format!("{file}: {error}")))
 }
 
-fn decode(bytes: &[u8]) -> Option<Metadata> {
-    let mut bytes = bytes.strip_prefix(&[FORMAT])?;
+fn decode(mut bytes: &[u8]) -> Result<Metadata, ApplyError> {
+    FORMAT.check(bytes.try_get_u8()?)?;
+    Ok(decode_fields(bytes).ok_or("the file is corrupt")?)
+}
+
+fn decode_fields(mut bytes: &[u8]) -> Option<Metadata> {
     let time = GroupTime(bytes.try_get_u64().ok()?);
     let app_version = bytes.try_get_u32().ok()?;
     let protocol_version = bytes.try_get_u32().ok()?;
@@ -95,6 +99,7 @@ mod tests {
         let Metadata { time, versions, dedup, sessions } = decode(&bytes).unwrap();
         assert_eq!((time.0, versions), (9, SupportedVersions::from_numbers(1, 7)));
         assert_eq!(encode(time, versions, &dedup, &sessions), bytes);
-        assert!(decode(&[&[FORMAT + 1][..], &bytes[1..]].concat()).is_none());
+        let newer = decode(&[&[6][..], &bytes[1..]].concat()).err().unwrap();
+        assert!(newer.to_string().contains("the library state has format 6"), "{newer}");
     }
 }

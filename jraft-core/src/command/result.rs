@@ -6,7 +6,7 @@ use bytes::Bytes;
 use jraft_consensus::Rejection;
 use jraft_spi::{LogIndex, RaftError, Status};
 
-use super::envelope::{ENCODING_VERSION, EnvelopeError};
+use super::envelope::{ENCODING_VERSION, EnvelopeError, FORMAT};
 use super::wire::truncated_message;
 use crate::error::Error;
 use crate::rejection;
@@ -65,8 +65,7 @@ impl CommandResult {
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, EnvelopeError> {
         let (kind, body) = match &bytes[..] {
-            [ENCODING_VERSION, kind, body @ ..] => (*kind, body),
-            [version, _, ..] => return Err(EnvelopeError::Version(*version)),
+            [version, kind, body @ ..] => FORMAT.check(*version).map(|()| (*kind, body))?,
             truncated => return Err(EnvelopeError::Length(truncated.len())),
         };
         let length_error = EnvelopeError::Length(bytes.len());

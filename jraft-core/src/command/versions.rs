@@ -5,6 +5,10 @@
 //! `stopped_old_member_blocks_version_until_removed` and
 //! `recorded_version_persists_while_member_is_down` check this.
 //!
+//! The library's own formats follow the same rule. A format that an older build cannot read belongs
+//! to a *protocol version*, and is used only from the entry that records it. That entry ends the
+//! rollback to such a build, so it waits while the application version can still be rolled back.
+//!
 //! For a `StoredApp`, the entry that raises the version also has the writes of its migrations,
 //! which are evaluated in a round of their own. If they fail, the entry has the error and no
 //! writes, so that every member can report it. The leader checks the members' versions both before
@@ -13,7 +17,7 @@
 use std::time::Duration;
 
 use jraft_consensus::Rejection;
-use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
+use jraft_consensus::peer_reports::versions::{FIRST_PROTOCOL_VERSION, PROTOCOL_VERSION};
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::SupportedVersions;
 use jraft_spi::{RaftError, Status, Term};
@@ -88,7 +92,7 @@ pub(super) fn check_app_version(leader: &Member, required: u32) -> Result<(), Re
     // member that runs it.
     let common_version = leader.node.inner().common_version();
     let running = common_version.app_version;
-    let limit = leader.forwarding.version_limit();
+    let limit = leader.forwarding.version_limit().app_version;
     let status = if required <= running && required > limit {
         let message = format!(
             "the command needs version {required}, but the group is held at version {limit}, by \
@@ -147,12 +151,20 @@ pub(super) async fn wait_for_schema(member: Member) -> Result<(), Rejection> {
     Ok(())
 }
 
+/// Returns whether the entry that records `next` after `recorded` runs a migration of a store.
+///
+/// A new protocol version has one, in which the store can convert its replicated data.
+pub(super) fn needs_migration(recorded: SupportedVersions, next: SupportedVersions) -> bool {
+    next.app_version > recorded.app_version
+        || next.protocol_version > recorded.protocol_version.max(FIRST_PROTOCOL_VERSION)
+}
+
 /// Returns the highest application version that `leader` may record, or 0 while a member is down.
 pub(super) fn confirmed_app_version(leader: &Member) -> u32 {
     if !all_members_respond(leader) {
         return 0;
     }
-    leader.node.inner().common_app_version().min(leader.forwarding.version_limit())
+    leader.node.inner().common_app_version().min(leader.forwarding.version_limit().app_version)
 }
 
 fn all_members_respond(leader: &Member) -> bool {
@@ -174,9 +186,10 @@ const NEW_GROUP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// election timeouts.
 pub(super) fn spawn_version_recorder(leader: Member, term: Term, delay_timeouts: u32) {
     let env = leader.node.inner().env.clone();
-    let max_app_version = leader.forwarding.app_info.version;
+    let goal =
+        SupportedVersions::from_numbers(PROTOCOL_VERSION, leader.forwarding.app_info.version);
     let mut recorder =
-        VersionRecorder { leader, started_at: env.clock.now(), delay_timeouts, max_app_version };
+        VersionRecorder { leader, started_at: env.clock.now(), delay_timeouts, goal };
     env.clone().spawn_on_loop("version recorder", async move {
         while recorder.has_work() {
             let status = recorder.leader.node.status();
@@ -195,15 +208,15 @@ struct VersionRecorder {
     leader: Member,
     started_at: MonoTime,
     delay_timeouts: u32,
-    /// The version of this binary, or the recorded one after a migration has failed. A migration
+    /// The versions of this binary, or the recorded ones after a migration has failed. A migration
     /// pauses all commands, so it is not repeated before the next leader starts.
-    max_app_version: u32,
+    goal: SupportedVersions,
 }
 
 impl VersionRecorder {
     fn has_work(&self) -> bool {
         let recorded = self.leader.forwarding.recorded_versions();
-        recorded.protocol_version < PROTOCOL_VERSION || recorded.app_version < self.max_app_version
+        recorded.min(self.goal) != self.goal
     }
 
     /// Appends an entry with higher versions if there are any, and waits until it is applied.
@@ -220,11 +233,19 @@ impl VersionRecorder {
             return;
         }
 
-        if forwarding.recorded_app_version() < versions.app_version {
-            self.max_app_version = recorded.app_version;
-        } else if versions.app_version > recorded.app_version.max(1) {
-            slog::info!(node.inner().env.log, "raised the application version of the group";
+        if forwarding.recorded_versions().min(versions) != versions {
+            let protocol_version = recorded.protocol_version.max(FIRST_PROTOCOL_VERSION);
+            self.goal = SupportedVersions { protocol_version, ..recorded };
+            return;
+        }
+        let log = &node.inner().env.log;
+        if versions.app_version > recorded.app_version.max(1) {
+            slog::info!(log, "raised the application version of the group";
                 "version" => versions.app_version);
+        }
+        if recorded.protocol_version > 0 && versions.protocol_version > recorded.protocol_version {
+            slog::info!(log, "raised the protocol version of the group";
+                "version" => versions.protocol_version);
         }
     }
 
@@ -235,14 +256,20 @@ impl VersionRecorder {
         let node = self.leader.node.inner();
         let is_new = self.leader.forwarding.awaits_first_migration();
         let common = if is_new { self.first_app_version() } else { node.common_app_version() };
-        let allowed = common.min(self.max_app_version).min(self.leader.forwarding.version_limit());
+        let limit = self.leader.forwarding.version_limit().min(self.goal);
+        let app_version = recorded.app_version.max(common.min(limit.app_version));
+        // The binary to which the operator can still roll back may have an older library.
+        let can_roll_back = app_version < self.leader.forwarding.app_info.version;
+        let protocol_limit = if can_roll_back { 0 } else { limit.protocol_version };
+        let protocol_version =
+            node.common_protocol_version().min(protocol_limit.max(FIRST_PROTOCOL_VERSION));
         let mut supported = SupportedVersions {
-            protocol_version: recorded.protocol_version.max(node.common_protocol_version()),
-            app_version: recorded.app_version.max(allowed),
+            protocol_version: recorded.protocol_version.max(protocol_version),
+            app_version,
         };
         if is_new {
             // Even a member that has not responded runs this library, because it has a store.
-            supported.protocol_version = supported.protocol_version.max(1);
+            supported.protocol_version = supported.protocol_version.max(FIRST_PROTOCOL_VERSION);
             return if common > 0 { supported } else { recorded };
         }
 

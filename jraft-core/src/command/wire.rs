@@ -4,6 +4,7 @@
 //! an error code (i32) followed by a message string.
 
 use bytes::{Buf, BufMut, TryGetError};
+use jraft_spi::format::{Format, UnsupportedFormat};
 use jraft_spi::{ParseError, Status};
 
 use super::envelope::EnvelopeError;
@@ -16,8 +17,8 @@ const MAX_MESSAGE_LEN: usize = 700;
 pub(crate) enum MalformedMessage {
     #[error("truncated message: expected {} more bytes, got {}", .0.requested, .0.available)]
     Truncated(#[from] TryGetError),
-    #[error("unknown encoding version {actual}, expected {expected}")]
-    Version { expected: u8, actual: u8 },
+    #[error("{0}")]
+    Format(#[from] UnsupportedFormat),
     #[error("unknown kind {0}")]
     Kind(u8),
     #[error("more than {0} items in one message")]
@@ -28,9 +29,8 @@ pub(crate) enum MalformedMessage {
     Result(#[from] EnvelopeError),
 }
 
-pub(crate) fn get_version(bytes: &mut &[u8], expected: u8) -> Result<(), MalformedMessage> {
-    let actual = bytes.try_get_u8()?;
-    if actual == expected { Ok(()) } else { Err(MalformedMessage::Version { expected, actual }) }
+pub(crate) fn get_version(bytes: &mut &[u8], format: &Format) -> Result<(), MalformedMessage> {
+    Ok(format.check(bytes.try_get_u8()?)?)
 }
 
 pub(crate) fn put_bytes(bytes: &mut Vec<u8>, value: &[u8]) {

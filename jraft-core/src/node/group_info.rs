@@ -54,6 +54,7 @@ impl NodeImpl {
 
 #[cfg(test)]
 mod tests {
+    use crate::internal::PROTOCOL_VERSION;
     use std::sync::Arc;
 
     use jraft_spi::PeerId;
@@ -83,10 +84,11 @@ mod tests {
                 services.push(builder.start(NoopMachine).await.unwrap());
             }
             let nodes: Vec<_> = services.iter().map(|service| service.node().inner()).collect();
-            // All members support protocol version 1, and the lowest application version is 3.
+            // All members support this protocol version, and the lowest application version is 3.
             for node in &nodes {
                 wait_until(|| {
-                    (node.common_protocol_version(), node.common_app_version()) == (1, 3)
+                    (node.common_protocol_version(), node.common_app_version())
+                        == (PROTOCOL_VERSION, 3)
                 })
                 .await;
             }

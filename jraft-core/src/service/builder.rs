@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use jraft_consensus::membership::join::Seeds;
 use jraft_spi::env::BoxFuture;
+use jraft_spi::message::SupportedVersions;
 use jraft_spi::rpc::UserProcessor;
 use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::{
@@ -24,7 +25,7 @@ use crate::state_machine::{HostedMachine, PlainHost, StateMachine};
 
 type ChangeOptions = Box<dyn FnOnce(&mut NodeOptions) + Send>;
 /// See [`RaftGroupBuilder::version_limit`].
-pub(crate) type VersionLimit = Box<dyn Fn() -> u32 + Send + Sync>;
+pub(crate) type VersionLimit = Box<dyn Fn() -> SupportedVersions + Send + Sync>;
 
 impl RaftGroupService {
     /// Returns a builder for the node `me` in `group`.
@@ -355,8 +356,22 @@ impl RaftGroupBuilder {
     /// The version of a group never decreases. A new group of a `StoredApp` serves nothing while
     /// the limit is 0.
     ///
+    /// While the limit is below the `VERSION` of the members, the group also starts to use no new
+    /// format of this library, so the binary to roll back to may have an older jraft.
+    ///
     /// Has no effect with [`start`](Self::start).
-    pub fn version_limit(mut self, limit: impl Fn() -> u32 + Send + Sync + 'static) -> Self {
+    pub fn version_limit(self, limit: impl Fn() -> u32 + Send + Sync + 'static) -> Self {
+        self.limit_versions(move || SupportedVersions {
+            protocol_version: u32::MAX,
+            app_version: limit(),
+        })
+    }
+
+    /// Like [`version_limit`](Self::version_limit), but also limits the protocol version.
+    pub(crate) fn limit_versions(
+        mut self,
+        limit: impl Fn() -> SupportedVersions + Send + Sync + 'static,
+    ) -> Self {
         self.version_limit = Some(Box::new(limit));
         self
     }

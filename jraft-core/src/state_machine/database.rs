@@ -75,6 +75,7 @@ pub trait Database: Send + 'static {
         &mut self,
         snapshot: &SnapshotReader,
         context: &ApplyContext,
+        protocol_version: u32,
         position: Position,
     ) -> Result<(), ApplyError>;
 
@@ -109,7 +110,8 @@ pub trait RoundEvaluator {
     fn time(&mut self, context: &EvaluationContext) -> io::Result<Evaluation>;
 
     /// Evaluates the migrations from version `from` to that of `context`. Returns their writes, or
-    /// why they have failed. This is the only call of its round.
+    /// why they have failed. This is the only call of its round. The two versions are equal if the
+    /// entry raises only the protocol version.
     fn migrate(
         &mut self,
         context: &EvaluationContext,
@@ -128,6 +130,8 @@ pub(crate) fn can_retry(error: &io::Error) -> bool {
 pub struct EvaluationContext {
     /// The ID, time and version that the entry has if it is appended.
     pub entry: ApplyContext,
+    /// The protocol version that the log records at the entry.
+    pub protocol_version: u32,
     /// A random value.
     pub seed: u128,
     /// The maximum total size of the writes and the reply.

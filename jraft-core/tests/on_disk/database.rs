@@ -196,6 +196,7 @@ impl sim::Database for Machine {
         &mut self,
         snapshot: &SnapshotReader,
         _: &ApplyContext,
+        _protocol_version: u32,
         position: Position,
     ) -> Result<(), ApplyError> {
         self.load_rows(snapshot, position)

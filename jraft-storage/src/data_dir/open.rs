@@ -19,7 +19,7 @@ use crate::disk::{
     Context, Disk, DiskLock, check_exists, create_dir_durable, read_small_file, removed_error,
 };
 use crate::snapshot::SnapshotDirs;
-use crate::wal::{Wal, WalOptions};
+use crate::wal::{DATA_DIRECTORY, Wal, WalOptions};
 
 /// The state of a `DataDirEngine`, which its `DataDir` handles share.
 pub(super) struct Engine {
@@ -167,7 +167,7 @@ fn create(Engine { disk, path, options, logger, .. }: &Engine) -> Result<(), Sto
         disk.create(&temporary).context_or_disk_full("create", &temporary)?
     };
     let id = disk.unique_id();
-    let text = format!("{FORMAT_PREFIX}{id:016x}\n");
+    let text = format!("{FORMAT_PREFIX}{}, number {id:016x}\n", DATA_DIRECTORY.newest());
     file.write_at(0, text.as_bytes()).context_or_disk_full("write", &temporary)?;
     file.sync_data().context_or_disk_full("fsync", &temporary)?;
     disk.sync_dir(path).context("fsync", path)?;
@@ -181,20 +181,24 @@ fn read_id(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> {
     let file = path.join(FORMAT);
     let bytes = read_small_file(disk, &file, 4096)?;
     let text = String::from_utf8_lossy(&bytes);
-    let id = text.strip_prefix(FORMAT_PREFIX).and_then(|rest| rest.strip_suffix('\n'));
-    let id = id.filter(|hex| hex.len() == 16);
-    id.and_then(|hex| u64::from_str_radix(hex, 16).ok()).ok_or_else(|| {
+    let corrupt = || {
         StorageError::Other(format!(
-            "unsupported format in {}: expected {FORMAT_PREFIX:?} and 16 hex digits, found {:?}. \
-             If another version of jraft wrote it, use that version. If it is corrupt, \
-             {DATA_LOSS_REMEDY}",
+            "unsupported format in {}: expected {FORMAT_PREFIX:?}, a version and 16 hex digits, \
+             found {:?}. If the file is corrupt, {DATA_LOSS_REMEDY}",
             file.display(),
             text.chars().take(80).collect::<String>()
         ))
-    })
+    };
+    let fields = text.strip_prefix(FORMAT_PREFIX).and_then(|rest| rest.split_once(','));
+    let (version, rest) = fields.ok_or_else(corrupt)?;
+    let unsupported = |error| StorageError::Other(format!("{}: {error}", file.display()));
+    DATA_DIRECTORY.check(version.parse::<u32>().map_err(|_| corrupt())?).map_err(unsupported)?;
+    let id = rest.strip_prefix(" number ").and_then(|rest| rest.strip_suffix('\n'));
+    let id = id.filter(|hex| hex.len() == 16);
+    id.and_then(|hex| u64::from_str_radix(hex, 16).ok()).ok_or_else(corrupt)
 }
 
 const LOCK: &str = "LOCK";
 const FORMAT: &str = "FORMAT";
 const INCOMPLETE_FORMAT: &str = "FORMAT.new";
-const FORMAT_PREFIX: &str = "jraft data directory, format 3, number ";
+const FORMAT_PREFIX: &str = "jraft data directory, format ";

@@ -2,6 +2,7 @@
 //!
 //! A *segment* is one file of the log. Each write adds one *batch* of records to a segment.
 
+use jraft_spi::format::{Format, UnsupportedFormat};
 use std::fmt;
 
 /// Offset of the first batch in a segment. The segment header has its own page, so appends never
@@ -16,8 +17,8 @@ pub(super) const ALIGN: u64 = 8;
 pub(super) const BATCH_MAGIC: [u8; 8] = *b"JRAFTBAT";
 /// Starts each slot of `END`.
 pub(super) const END_MAGIC: [u8; 8] = *b"JRAFTEND";
-/// The only format version that this code reads and writes.
-pub(super) const VERSION: u32 = 3;
+/// `FORMAT` and every segment state its version.
+pub(crate) const DATA_DIRECTORY: Format = Format::new("data directory", 3..=3);
 
 const SEGMENT_MAGIC: [u8; 8] = *b"JRAFTWAL";
 
@@ -59,7 +60,7 @@ pub(super) struct SegmentHeader {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum HeaderError {
     Magic,
-    Version(u32),
+    Version(UnsupportedFormat),
     Checksum,
 }
 
@@ -67,7 +68,7 @@ impl SegmentHeader {
     pub(super) fn encode(&self) -> [u8; SEGMENT_HEADER_BYTES] {
         let mut out = [0; SEGMENT_HEADER_BYTES];
         out[..8].copy_from_slice(&SEGMENT_MAGIC);
-        put_u32(&mut out, 8, VERSION);
+        put_u32(&mut out, 8, DATA_DIRECTORY.newest().into());
         put_u32(&mut out, 12, u32::from(self.zeroed));
         put_u64(&mut out, 16, self.sequence);
         put_u64(&mut out, 24, self.file_size);
@@ -85,10 +86,7 @@ impl SegmentHeader {
         if crc32fast::hash(&bytes[..60]) != get_u32(bytes, 60) {
             return Err(HeaderError::Checksum);
         }
-        let version = get_u32(bytes, 8);
-        if version != VERSION {
-            return Err(HeaderError::Version(version));
-        }
+        DATA_DIRECTORY.check(get_u32(bytes, 8)).map_err(HeaderError::Version)?;
         Ok(Self {
             sequence: get_u64(bytes, 16),
             file_size: get_u64(bytes, 24),

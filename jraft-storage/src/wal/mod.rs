@@ -88,6 +88,7 @@ mod writer;
 mod tests;
 
 pub(crate) use engine::Wal;
+pub(crate) use format::DATA_DIRECTORY;
 
 /// Options for the write-ahead log of a [`DataDirEngine`](crate::DataDirEngine).
 #[derive(Clone, Debug, PartialEq, Eq)]

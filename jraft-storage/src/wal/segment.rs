@@ -10,7 +10,7 @@ use jraft_spi::{GroupId, LogIndex};
 
 use super::file_cache::FileCache;
 use super::format::{
-    BATCH_HEADER_BYTES, DATA_START, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader, VERSION,
+    BATCH_HEADER_BYTES, DATA_START, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader,
 };
 use super::record::RecordError;
 use crate::disk::{Context, DiskFile, check_exists, read_or_fill, read_or_fill_pages};
@@ -97,11 +97,8 @@ impl Segment {
             Ok(header) => header,
             Err(HeaderError::Magic) => return corrupt("not a log segment"),
             Err(HeaderError::Checksum) => return corrupt("header checksum mismatch"),
-            Err(HeaderError::Version(version)) => {
-                return Err(StorageError::Other(format!(
-                    "{} has unsupported format version {version}, expected {VERSION}",
-                    path.display()
-                )));
+            Err(HeaderError::Version(error)) => {
+                return Err(StorageError::Other(format!("{}: {error}", path.display())));
             }
         };
         if header.directory_id != directory_id {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use jraft_core::backup::{self, Description, Target};
 use jraft_core::env::BoxFuture;
 use jraft_core::internal::{
-    Downloaded, OpenDatabase, Part, Replica, RuntimeExt, Sources, StoppedDirectory, TargetExt,
-    newest_copy,
+    Downloaded, Format, OpenDatabase, Part, Replica, RuntimeExt, Sources, StoppedDirectory,
+    TargetExt, newest_copy,
 };
 use jraft_core::snapshot::{SnapshotTable, TABLE_NAME, encode_table};
 use jraft_core::storage::Disk;
@@ -26,7 +26,7 @@ use crate::placement::{Assignment, Group, Placement, Settings};
 use crate::sync::random_id;
 
 const MANIFEST: &str = "manifest.json";
-const FORMAT: u32 = 1;
+const FORMAT: Format = Format::new("manifest of a cluster's backup", 1..=1);
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct FileInfo {
@@ -37,7 +37,7 @@ pub(super) struct FileInfo {
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Manifest {
-    pub(super) format: u32,
+    format: u8,
     pub(super) id: u64,
     pub(super) name: String,
     pub(super) first_cluster_id: u32,
@@ -184,7 +184,9 @@ impl Admin {
     pub(super) async fn verify(&self, dir: &DiskPath) -> Result<Manifest> {
         let path = dir.path.display();
         let incomplete = |error: Error| {
-            error.map_message(|message| format!("{path} is not a complete backup: {message}"))
+            error.map_message_unless_unsupported(|message| {
+                format!("{path} is not a complete backup: {message}")
+            })
         };
         let unreadable = |error: Error| {
             error.map_message(|message| format!("cannot read the backup {path}: {message}"))
@@ -194,13 +196,7 @@ impl Admin {
             InvalidInput,
             "{path} is the backup of one group, not of a cluster"
         );
-        let manifest: Manifest = dir.join(MANIFEST).read_json().await.map_err(incomplete)?;
-        ensure!(
-            manifest.format == FORMAT,
-            Storage,
-            "{path} has the unknown format {}",
-            manifest.format
-        );
+        let manifest: Manifest = dir.join(MANIFEST).read_json(FORMAT).await.map_err(incomplete)?;
         ensure!(
             manifest.shard_count == manifest.shards.len() && manifest.shard_count > 0,
             Storage,
@@ -313,7 +309,7 @@ impl Admin {
         let shards: Vec<_> = tables.iter().map(list_files).collect::<Result<_>>()?;
         description.app_version = Some(placement.app_versions.active);
         let manifest = Manifest {
-            format: FORMAT,
+            format: FORMAT.newest(),
             id: random_id(&self.directory.env, "backup"),
             name: placement.name.clone(),
             first_cluster_id: placement.first_cluster_id,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::env::BoxFuture;
+use jraft_core::internal::PROTOCOL_VERSION;
 use jraft_core::members::Endpoint;
 use jraft_core::status::MetricsLevel;
 use jraft_core::task::Application;
@@ -283,6 +284,7 @@ impl ClusterBuilder {
                 mapping_checksum: None,
                 peers: directory.addresses(),
                 replicas: [].into(),
+                protocol_version: PROTOCOL_VERSION,
                 library_version: env!("CARGO_PKG_VERSION").into(),
                 health: Health::default(),
             };

@@ -14,7 +14,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use jraft_core::internal::{MACHINE_FILE, OpenDatabase, RuntimeExt, StoppedDirectory};
+use jraft_core::internal::{Format, MACHINE_FILE, OpenDatabase, RuntimeExt, StoppedDirectory};
 use jraft_core::members::Endpoint;
 use jraft_core::storage::{Disk, DiskLock};
 use parking_lot::Mutex;
@@ -25,7 +25,7 @@ use crate::files::DiskPath;
 use crate::placement::{AddressMapping, Placement};
 use crate::sync::random_id;
 
-const FORMAT: u32 = 1;
+const FORMAT: Format = Format::new("file of a machine", 1..=1);
 const LOST_MARKER: &str = "LOST";
 /// Exists in the data directory of groups that run without a cluster.
 const GROUP_DIRECTORY_MARKER: &str = "FORMAT";
@@ -33,7 +33,7 @@ const GROUP_DIRECTORY_MARKER: &str = "FORMAT";
 /// The content of [`MACHINE_FILE`].
 #[derive(Clone, Serialize, Deserialize)]
 struct Stored {
-    format: u32,
+    format: u8,
     address: Endpoint,
     directory_id: u64,
     membership: Option<Membership>,
@@ -85,12 +85,13 @@ impl DataDir {
         }
 
         let invalid = |error: Error| {
-            error.map_message(|message| format!("{message}. Delete this file to fetch a new copy"))
+            error.map_message_unless_unsupported(|message| {
+                format!("{message}. Delete this file to fetch a new copy")
+            })
         };
-        let Stored { format, address: owner, directory_id, membership } =
-            file.read_json().await.map_err(invalid)?;
+        let Stored { address: owner, directory_id, membership, .. } =
+            file.read_json(FORMAT).await.map_err(invalid)?;
         let path = file.path.display();
-        ensure!(format == FORMAT, Storage, "{path} has the unknown format {format}");
         ensure!(
             owner == *address,
             InvalidInput,
@@ -108,7 +109,7 @@ impl DataDir {
     pub(super) async fn save(&self, membership: Option<Membership>) -> Result<()> {
         self.assert_locked();
         let stored = Stored {
-            format: FORMAT,
+            format: FORMAT.newest(),
             address: self.address.clone(),
             directory_id: self.id,
             membership,
@@ -182,7 +183,7 @@ pub(crate) async fn readdress_directory(
         InvalidInput,
         "{path} is not the data directory of a machine: it has no {MACHINE_FILE}"
     );
-    let Stored { address, .. } = file.read_json().await?;
+    let Stored { address, .. } = file.read_json(FORMAT).await?;
     let (mut dir, membership) = DataDir::open(root.clone(), &address).await?;
     let membership = membership.filter(|own| own.placement.machines.contains_key(&address));
     let Some(Membership { id, placement }) = membership else {
@@ -204,7 +205,7 @@ pub(crate) async fn open_stopped(
     root: DiskPath,
     open_database: OpenDatabase,
 ) -> Result<(Arc<Placement>, StoppedDirectory)> {
-    let Stored { membership, .. } = root.join(MACHINE_FILE).read_json().await?;
+    let Stored { membership, .. } = root.join(MACHINE_FILE).read_json(FORMAT).await?;
     let not_joined = || format!("the machine of {} has not joined a cluster", root.path.display());
     let placement = membership.ok_or_else(|| Error::InvalidInput(not_joined().into()))?.placement;
     placement.validate().map_err(Error::storage)?;

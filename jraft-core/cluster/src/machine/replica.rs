@@ -188,7 +188,8 @@ async fn start(
         .runtime(&host.runtime)
         .listen(host.listen.to_string())
         .shared_data_dir(host.data.raft())
-        .options(host.options.clone());
+        .options(host.options.clone())
+        .limit_versions(version_limit(host));
     if let Some(Origin::Bootstrap { source: Source::Empty | Source::Backup(_), .. }) = origin {
         builder = builder.initial_conf(host.me.to_string()).bootstrap_on_request();
     }
@@ -199,7 +200,6 @@ async fn start(
             if let Some(backup_id) = backup_id {
                 builder = builder.recover_once_from(host.data.upload(backup_id, shard).path);
             }
-            let builder = builder.version_limit(version_limit(host));
             let start = |builder| start_shard(builder, shard, mode);
             start_with_import(host, shard, name, backup_id, builder, start).await
         }

@@ -4,17 +4,21 @@
 //! 2. The leader of each shard migrates, while all machines still run that version.
 //! 3. Once any shard has succeeded, the version becomes *active*. An older binary then stops.
 //!
+//! The same holds for the protocol version of jraft: no group raises it while any machine has an
+//! older build, because that machine may have to take a replica.
+//!
 //! The tests in `tests/suites/sharded_apps.rs` check these steps.
 
 use std::sync::Arc;
 
 use jraft_core::AppHandle;
+use jraft_core::internal::SupportedVersions;
 
 use super::host::{Host, INTERVAL};
 use crate::directory::Directory;
 use crate::error::{Result, ensure};
 use crate::placement::{AppVersions, Change, Placement, PlacementApp};
-use crate::protocol::{Probe, call};
+use crate::protocol::{Probe, Report, call};
 
 /// Fails if a shard has migrated beyond the version of this binary.
 pub(super) fn check_binary(host: &Host, placement: &Placement) -> Result<()> {
@@ -29,28 +33,50 @@ pub(super) fn check_binary(host: &Host, placement: &Placement) -> Result<()> {
     Ok(())
 }
 
-/// Returns the function that limits the application version of a shard.
-pub(super) fn version_limit(host: &Host) -> impl Fn() -> u32 + Send + Sync + use<> {
+/// Returns the function that limits the versions of a group.
+pub(super) fn version_limit(host: &Host) -> impl Fn() -> SupportedVersions + Send + Sync + use<> {
     // The directory holds the runtime, which holds the replica.
     let directory = Arc::downgrade(&host.directory);
-    move || directory.upgrade().map_or(0, |directory| current_limit(&directory))
+    let current_limit = move || {
+        let directory = directory.upgrade()?;
+        let placement = directory.placement.get()?;
+        let app_version = app_version_limit(&directory, &placement);
+        Some(SupportedVersions {
+            protocol_version: protocol_limit(&directory, &placement),
+            app_version,
+        })
+    };
+    move || current_limit().unwrap_or(SupportedVersions { protocol_version: 0, app_version: 0 })
 }
 
-fn current_limit(directory: &Directory) -> u32 {
-    let Some(placement) = directory.placement.get() else { return 0 };
+/// Returns the lowest protocol version of any machine, or 0 while a rollback is possible.
+fn protocol_limit(directory: &Directory, placement: &Placement) -> u32 {
+    let active = placement.app_versions.active;
+    lowest(directory, placement, |report| {
+        let can_roll_back = active > 0 && report.app_version > active;
+        if can_roll_back { 0 } else { report.protocol_version }
+    })
+}
+
+fn app_version_limit(directory: &Directory, placement: &Placement) -> u32 {
     let AppVersions { active, allowed } = placement.app_versions;
     // A new cluster has nothing to roll back to, so it need not wait for a machine that is down.
     if active == 0 || active == allowed {
         return allowed;
     }
     // After a migration has failed in every shard, a rollback may have begun.
-    common_version(directory, &placement).min(allowed).max(active)
+    common_version(directory, placement).min(allowed).max(active)
 }
 
-/// Returns the lowest version that any machine runs, or 0 if one is down. That one may be in the
-/// middle of a rollback.
+/// Returns the lowest application version that any machine runs, or 0 if one is down.
 fn common_version(directory: &Directory, placement: &Placement) -> u32 {
-    let version_of = |machine| directory.report(machine).map_or(0, |report| report.app_version);
+    lowest(directory, placement, |report| report.app_version)
+}
+
+/// Returns the lowest `version` of any machine, or 0 if one is down. That one may be in the middle
+/// of a rollback.
+fn lowest(directory: &Directory, placement: &Placement, version: impl Fn(&Report) -> u32) -> u32 {
+    let version_of = |machine| directory.report(machine).map_or(0, |report| version(&report));
     placement.machines.keys().map(version_of).min().unwrap_or(0)
 }
 

@@ -28,8 +28,13 @@ use crate::node_state::NodeState;
 use crate::reason::Reason;
 
 /// The version of this library's formats for payloads, snapshots and RPCs. Increment it for each
-/// format that older releases cannot read, and for each change to how they apply the log.
-pub const PROTOCOL_VERSION: u32 = 1;
+/// format that older releases cannot read, and for each change to how they apply the log. Use
+/// such a format only from the index at which the log records its version.
+///
+/// `docs/reference/formats.md` says what each version adds.
+pub const PROTOCOL_VERSION: u32 = 2;
+/// The version that every build of this library supports.
+pub const FIRST_PROTOCOL_VERSION: u32 = 1;
 
 /// The minimum of the versions that the members support. The leader computes it from heartbeat
 /// responses, and followers learn it from the leader.

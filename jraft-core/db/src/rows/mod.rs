@@ -76,6 +76,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use bytes::Bytes;
+use jraft_core::internal::Format;
 use jraft_core::store::{Call, Interrupt, Location, Recording, Store};
 use jraft_core::{ApplyError, GroupId};
 use parking_lot::Mutex;
@@ -86,10 +87,11 @@ pub use self::transaction::Transaction;
 pub use self::view::{Scan, View};
 pub(crate) use self::writer::FILE;
 use self::writer::WriterThread;
-use crate::files::{IMPORT_BATCH_BYTES, check_format, read_field, write_field};
+use crate::files::{ExportHeader, IMPORT_BATCH_BYTES, read_field, write_field};
 
 /// The first line of an export. The key and the value of each row follow, as fields.
-const FORMAT: &str = "jraft rows 1\n";
+const EXPORT_HEADER: ExportHeader =
+    ExportHeader { store: "rows", format: Format::new("export of rows", 1..=1) };
 
 // A key in the file is the name of the group, one of these bytes, and for data the application's
 // key. No name contains these bytes.
@@ -190,7 +192,7 @@ impl Store for Rows {
     }
 
     fn export(view: &View, output: &mut dyn Write) -> io::Result<()> {
-        output.write_all(FORMAT.as_bytes())?;
+        EXPORT_HEADER.write(output)?;
         for row in view.prefix([]) {
             let (key, value) = row?;
             write_field(output, &key)?;
@@ -200,7 +202,7 @@ impl Store for Rows {
     }
 
     fn import(&self, input: &mut dyn BufRead) -> io::Result<()> {
-        check_format(input, FORMAT)?;
+        EXPORT_HEADER.check(input)?;
         let mut changes = Buffer::default();
         while !input.fill_buf()?.is_empty() {
             let key = [&self.data_prefix[..], &read_field(input)?].concat();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use jraft_core::internal::Format;
 use jraft_core::store::{Location, Recording};
 use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension};
@@ -22,6 +23,9 @@ use super::writer::{self, Writer};
 pub(crate) const DATABASE_FILE: &str = "state.sqlite";
 pub(super) const WAL_FILE: &str = "state.sqlite-wal";
 pub(super) const WAL_INDEX_FILE: &str = "state.sqlite-shm";
+
+/// The internal tables. The first two versions do not record their number, and need no distinction.
+const FORMAT: Format = Format::new("SQLite database", 1..=2);
 
 /// A write-ahead log above this size is truncated. SQLite itself checkpoints at 4 MiB.
 pub(super) const MAX_WAL_BYTES: u64 = 8 << 20;
@@ -76,6 +80,7 @@ impl Database {
                 connector.path().display()
             )));
         }
+        check_format(&db)?;
         check_encoding(&db)?;
         // After a failure, such as a full disk, the next start tries again. The member can serve
         // meanwhile, and a hash check reports the indexes that are stale.
@@ -357,6 +362,17 @@ fn page_bytes(db: &Connection) -> rusqlite::Result<u64> {
 /// its internal tables, so a crash can leave only an empty schema without them.
 fn is_foreign(db: &Connection) -> rusqlite::Result<bool> {
     Ok(db.prepare("SELECT 1 FROM sqlite_schema")?.exists([])? && !writer::has_internal_tables(db)?)
+}
+
+/// Fails if a newer build has changed the internal tables. It precedes every write to the file.
+fn check_format(db: &Connection) -> io::Result<()> {
+    if !writer::has_internal_tables(db).map_err(io_error)? {
+        return Ok(());
+    }
+    let query = "SELECT value FROM jraft_header WHERE id = 2";
+    let version = db.query_row(query, [], |row| row.get::<_, u32>(0)).optional();
+    let version = version.map_err(io_error)?;
+    version.map_or(Ok(()), |version| FORMAT.check(version).map_err(io::Error::other))
 }
 
 /// Fails unless the database is in UTF-8. Recordings and exports carry text in that encoding, and a

@@ -11,6 +11,7 @@
 
 use std::io::{self, BufRead, Write};
 
+use jraft_core::internal::Format;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ErrorCode, Params, Statement};
 
@@ -18,9 +19,10 @@ use super::bindable::bindable;
 use super::connection::pragma;
 use super::errors::{io_error, sql_error};
 use super::{sql, statistics};
-use crate::files::{check_format, read_array, read_field, write_field};
+use crate::files::{ExportHeader, read_array, read_field, write_field};
 
-const FORMAT: &str = "jraft sqlite 1\n";
+const HEADER: ExportHeader =
+    ExportHeader { store: "sqlite", format: Format::new("export of SQLite", 1..=1) };
 /// The application's part of the schema.
 const SCHEMA: &str = "sqlite_schema WHERE name NOT GLOB 'sqlite_*'
                       AND tbl_name NOT IN ('jraft_header', 'jraft_probe')";
@@ -61,7 +63,7 @@ pub(super) fn export_except(
     is_omitted: &dyn Fn(&str) -> bool,
     output: &mut dyn Write,
 ) -> io::Result<()> {
-    output.write_all(FORMAT.as_bytes())?;
+    HEADER.write(output)?;
     for step in plan(db, is_omitted).map_err(io_error)? {
         write_field(output, step.sql.as_bytes())?;
         match step.parameter_query {
@@ -71,20 +73,6 @@ pub(super) fn export_except(
         output.write_all(&[END_OF_STATEMENT])?;
     }
     Ok(())
-}
-
-/// Appends a statement to an export, which is executed once for each of `rows`.
-pub(super) fn append<'a>(
-    sql: &str,
-    rows: impl IntoIterator<Item = Vec<ValueRef<'a>>>,
-    output: &mut dyn Write,
-) -> io::Result<()> {
-    write_field(output, sql.as_bytes())?;
-    for row in rows {
-        output.write_all(&[EXECUTION])?;
-        row.into_iter().try_for_each(|value| write_value(value, output))?;
-    }
-    output.write_all(&[END_OF_STATEMENT])
 }
 
 /// Returns the statements of an export.
@@ -269,7 +257,7 @@ pub(super) fn write_value(value: ValueRef<'_>, output: &mut dyn Write) -> io::Re
 /// Imports into the empty database of any connection, in one transaction. Leaves the connection
 /// without the enforcement of foreign keys and `CHECK` constraints.
 pub(super) fn import(db: &Connection, input: &mut dyn BufRead) -> io::Result<()> {
-    check_format(input, FORMAT)?;
+    HEADER.check(input)?;
     // The rows were valid, but do not arrive in the order of their references.
     let settings = "PRAGMA foreign_keys = OFF; PRAGMA ignore_check_constraints = ON";
     db.execute_batch(settings).map_err(io_error)?;

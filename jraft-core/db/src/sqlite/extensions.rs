@@ -5,6 +5,9 @@
 //! migration runs only once all members have the new release, so it records the deterministic ones
 //! in the table `jraft_extensions`. Any other write may use only those that are recorded.
 //!
+//! The first builds recorded nothing, so a database without that table may have used any extension.
+//! It keeps all until the migration to [`RECORDED_SINCE`], from which on it has none.
+//!
 //! The check reads the text of a write, because SQLite's authorizer sees neither collations nor the
 //! functions in a default value. That also covers the schema, whose text was once a write.
 
@@ -18,6 +21,8 @@ use super::dump;
 use super::errors::refused;
 use super::sql::{self, Reference};
 
+/// The protocol version from which a database without `jraft_extensions` has no extensions.
+pub(super) const RECORDED_SINCE: u32 = 2;
 /// The number of arguments of a function that takes any number.
 const VARIADIC: i32 = -1;
 
@@ -172,17 +177,13 @@ pub(super) fn recorded(db: &Connection) -> Result<BTreeSet<String>> {
 pub(super) fn record(db: &Connection, keys: &BTreeSet<String>) -> Result<()> {
     db.execute_batch("DROP TABLE IF EXISTS main.jraft_extensions")?;
     if !keys.is_empty() {
-        db.execute_batch(CREATE_TABLE)?;
+        db.execute_batch("CREATE TABLE main.jraft_extensions(key TEXT PRIMARY KEY) WITHOUT ROWID")?;
     }
     for key in keys {
-        db.execute(INSERT_KEY, [key])?;
+        db.execute("INSERT INTO main.jraft_extensions VALUES(?1)", [key])?;
     }
     Ok(())
 }
-
-pub(super) const CREATE_TABLE: &str =
-    "CREATE TABLE main.jraft_extensions(key TEXT PRIMARY KEY) WITHOUT ROWID";
-pub(super) const INSERT_KEY: &str = "INSERT INTO main.jraft_extensions VALUES(?1)";
 
 fn list(db: &Connection) -> Result<BTreeSet<Extension>> {
     let mut extensions = BTreeSet::new();

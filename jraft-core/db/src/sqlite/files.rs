@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 
 use jraft_core::internal::platform::{open_dir, private_file};
 use jraft_core::store::Backup;
-use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension};
 
 use super::dump;
-use super::extensions::{self, Extensions};
+use super::extensions;
 use super::virtual_tables::{MODULES, VirtualTable};
 
 /// The size of the buffers, and thus the interval between two reports of progress.
@@ -33,9 +32,8 @@ pub struct FileOptions {
 impl FileOptions {
     /// Calls `prepare` on the connection to the file, before anything is read or written.
     ///
-    /// This is needed if the application has its own SQL functions or collations: for the indexes
-    /// of the file, and so that commands may use them before the next migration. Pass the same
-    /// function as to [`Sqlite::open_with`](super::Sqlite::open_with).
+    /// This is needed if the application has its own SQL functions or collations in the schema.
+    /// Pass the same function as to [`Sqlite::open_with`](super::Sqlite::open_with).
     #[must_use]
     pub fn prepare(
         mut self,
@@ -166,19 +164,7 @@ fn export_file(file: &Path, output: &mut dyn Write, options: &FileOptions) -> io
     let output = Progress::new(output, total.cast_unsigned(), options);
     let mut output = BufWriter::with_capacity(BUFFER_BYTES, output);
     dump::export(&db, &mut output)?;
-    append_extensions(&db, &mut output)?;
     output.flush()
-}
-
-/// Records the application's SQL functions, as the migrations would have that the file skips.
-fn append_extensions(db: &Connection, output: &mut dyn Write) -> io::Result<()> {
-    let keys = Extensions::of(db).map_err(sql_error)?.keys();
-    if keys.is_empty() {
-        return Ok(());
-    }
-    dump::append(extensions::CREATE_TABLE, [Vec::new()], output)?;
-    let rows = keys.iter().map(|key| vec![ValueRef::from(key.as_str())]);
-    dump::append(extensions::INSERT_KEY, rows, output)
 }
 
 /// Describes the first object that a replicated database cannot have.

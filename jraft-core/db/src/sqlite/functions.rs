@@ -16,11 +16,10 @@ use super::errors::{refused, sql_error};
 use super::sql::is_any_of;
 
 const USE_COMMAND: &str = "put the value into the command";
-const NOT_IN_OLDEST: &str = "a member with SQLite 3.51 lacks it, so compute the value in Rust";
 
-/// The functions whose result differs between members, each with its number of arguments (-1 for
-/// any) and the remedy.
-const REFUSED_FUNCTIONS: [(&str, i32, &str); 10] = [
+/// The functions whose result differs between members, each with its number of arguments and the
+/// remedy.
+const REFUSED_FUNCTIONS: [(&str, i32, &str); 8] = [
     ("total_changes", 0, "count in a table"),
     ("sqlite_version", 0, USE_COMMAND),
     ("sqlite_source_id", 0, USE_COMMAND),
@@ -29,8 +28,6 @@ const REFUSED_FUNCTIONS: [(&str, i32, &str); 10] = [
     ("fts5_source_id", 0, USE_COMMAND),
     ("fts5_locale", 2, "use one table per language"),
     ("fts3_tokenizer", 1, "use fts5"),
-    ("json_array_insert", -1, NOT_IN_OLDEST),
-    ("jsonb_array_insert", -1, NOT_IN_OLDEST),
 ];
 
 const DATE_FUNCTIONS: [&str; 7] =

@@ -75,8 +75,8 @@ impl Recorder {
         }
     }
 
-    pub(super) const fn kind(&self) -> CallKind {
-        self.call.kind
+    pub(super) const fn call(&self) -> Call {
+        self.call
     }
 
     fn is_migration(&self) -> bool {

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use jraft_core::GroupTime;
+use jraft_core::internal::Format;
 use jraft_core::store::CallKind;
 use rusqlite::types::ValueRef;
 use rusqlite::{Error, Result};
@@ -34,7 +35,7 @@ use super::sql::Directive;
 use super::writer::{Outcome, Writer};
 use crate::files::{read_array, take_field, write_field};
 
-const FORMAT: u8 = 1;
+const FORMAT: Format = Format::new("recording of SQLite", 1..=1);
 
 // The flags.
 const HAS_TIME: u8 = 1;
@@ -124,7 +125,8 @@ impl Encoder {
             return Vec::new();
         }
         let mut recording = Vec::with_capacity(32 + self.steps.len());
-        recording.extend([FORMAT, if kind == CallKind::Migration { IS_MIGRATION } else { 0 }]);
+        recording
+            .extend([FORMAT.newest(), if kind == CallKind::Migration { IS_MIGRATION } else { 0 }]);
         if let Some(time) = inputs.used_time() {
             recording[1] |= HAS_TIME;
             recording.extend(time.0.to_be_bytes());
@@ -157,7 +159,7 @@ impl Writer {
 
     fn execute_recording(&self, writes: &[u8]) -> io::Result<()> {
         self.retained.borrow_mut().mark_other_changes();
-        decode_and_execute(self, writes).inspect_err(|_| self.abort())
+        self.rules.replaying(|| decode_and_execute(self, writes)).inspect_err(|_| self.abort())
     }
 }
 
@@ -166,10 +168,9 @@ fn decode_and_execute(writer: &Writer, mut input: &[u8]) -> io::Result<()> {
         return Ok(());
     }
     let [format, flags] = read_array(&mut input)?;
-    if format != FORMAT || flags > (HAS_TIME | HAS_SEED | IS_MIGRATION) {
-        return Err(io::Error::other(format!(
-            "expected writes in format {FORMAT}, found format {format} with the flags {flags}"
-        )));
+    FORMAT.check(format).map_err(io::Error::other)?;
+    if flags > (HAS_TIME | HAS_SEED | IS_MIGRATION) {
+        return Err(malformed(&format!("the flags {flags} are unknown")));
     }
     let time = if flags & HAS_TIME == 0 { 0 } else { u64::from_be_bytes(read_array(&mut input)?) };
     let seed = if flags & HAS_SEED == 0 { 0 } else { u128::from_be_bytes(read_array(&mut input)?) };

@@ -27,6 +27,12 @@ const INTERNAL_TABLES: [&str; 6] = [
     "pragma_page_size",
 ];
 
+/// The functions that the oldest supported SQLite lacks. The log of an older build can call them, so
+/// they are refused only when a call is recorded.
+const NEW_FUNCTIONS: [&str; 2] = ["json_array_insert", "jsonb_array_insert"];
+const NEW_FUNCTION: &str = "json_array_insert() or jsonb_array_insert(); a member with SQLite 3.51 \
+    lacks them, so compute the value in Rust";
+
 /// The pragmas that only describe the schema or the rows. `ALTER TABLE` runs `quick_check`.
 const ALLOWED_PRAGMAS: [&str; 10] = [
     "table_list",
@@ -46,6 +52,7 @@ const ALLOWED_PRAGMAS: [&str; 10] = [
 pub(super) struct Rules {
     is_suspended: AtomicBool,
     is_migration: AtomicBool,
+    is_replay: AtomicBool,
     /// Set while the store runs the application's `ANALYZE`, to which only the time limit applies.
     is_analyzing: AtomicBool,
     /// The tables that may hold the settings of a full-text index, and for which an insertion has
@@ -73,6 +80,14 @@ impl Rules {
         let was_suspended = self.is_suspended.swap(true, Ordering::Relaxed);
         let result = f();
         self.is_suspended.store(was_suspended, Ordering::Relaxed);
+        result
+    }
+
+    /// Runs the statements of a recording, which a leader has accepted.
+    pub(super) fn replaying<T>(&self, f: impl FnOnce() -> T) -> T {
+        self.is_replay.store(true, Ordering::Relaxed);
+        let result = f();
+        self.is_replay.store(false, Ordering::Relaxed);
         result
     }
 
@@ -129,6 +144,11 @@ impl Rules {
         if let AuthAction::Delete { table_name: "sqlite_stat1" } = context.action {
             return Authorization::Ignore;
         }
+        if matches!(context.action, AuthAction::Function { .. })
+            && self.is_replay.load(Ordering::Relaxed)
+        {
+            return Authorization::Allow;
+        }
         let is_migration = self.is_migration.load(Ordering::Relaxed);
         let Some(reason) = refusal(context, is_migration) else { return Authorization::Allow };
         *self.refusal.lock() = Some(reason);
@@ -137,11 +157,15 @@ impl Rules {
 }
 
 /// Fails if `statement`, which changes the schema, could give an object the name of a table that
-/// the store creates on demand. The authorizer does not see the new name in `ALTER TABLE`.
+/// the store creates on demand, or calls a new function. The authorizer sees neither the new name
+/// in `ALTER TABLE`, nor a default value.
 pub(super) fn check_names(statement: &str) -> Result<()> {
     let is_reserved = |name| sql::has_name(statement, name);
     if ["jraft_extensions", "jraft_sequence"].into_iter().any(is_reserved) {
         return Err(refused("the name of an internal table; choose one without `jraft_`"));
+    }
+    if NEW_FUNCTIONS.into_iter().any(is_reserved) {
+        return Err(refused(NEW_FUNCTION));
     }
     Ok(())
 }
@@ -160,6 +184,9 @@ fn refusal(context: AuthContext<'_>, is_migration: bool) -> Option<&'static str>
             "control of the transaction; use `Transaction::savepoint` to undo writes"
         }
         Action::Attach { .. } | Action::Detach { .. } => "ATTACH, whose file is not replicated",
+        Action::Function { function_name } if is_any_of(function_name, &NEW_FUNCTIONS) => {
+            NEW_FUNCTION
+        }
         Action::Analyze { .. } => "this ANALYZE; run a plain `ANALYZE` in a command or a migration",
         Action::DropTable { table_name: "sqlite_stat1" } => "DROP TABLE sqlite_stat1; use DELETE",
         Action::CreateVtable { .. } if is_temporary => {

@@ -15,13 +15,16 @@ pub(super) struct Schema {
     pub(super) virtual_tables: Vec<VirtualTable>,
     /// What a write outside of a migration may not use.
     pub(super) forbidden: Forbidden,
+    pub(super) has_recorded_extensions: bool,
 }
 
 impl Schema {
     pub(super) fn read(db: &Connection, extensions: &Extensions) -> Result<Self> {
+        let recorded = extensions::recorded(db)?;
         let mut schema = Self {
             virtual_tables: VirtualTable::list(db)?,
-            forbidden: extensions.forbidden(&extensions::recorded(db)?),
+            forbidden: extensions.forbidden(&recorded),
+            has_recorded_extensions: !recorded.is_empty(),
             ..Self::default()
         };
         for kind in ["table", "index"] {

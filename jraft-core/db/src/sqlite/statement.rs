@@ -38,12 +38,12 @@ struct Write<'a> {
 impl<'a> Statement<'a> {
     pub(super) fn prepare(transaction: &'a Transaction, sql: &str) -> Result<Self> {
         let sql = sql::trim_start(sql);
-        let kind = transaction.with_recorder(|recorder, writer| {
+        let call = transaction.with_recorder(|recorder, writer| {
             recorder.before_statement(writer)?;
-            Ok(recorder.kind())
+            Ok(recorder.call())
         })?;
         let may_be_directive =
-            kind == CallKind::Migration || sql::starts_with_any_of(sql, &["analyze"]);
+            call.kind == CallKind::Migration || sql::starts_with_any_of(sql, &["analyze"]);
         if may_be_directive && let Some(directive) = Directive::parse(sql) {
             return Ok(Self { transaction, prepared: Prepared::Directive(directive) });
         }
@@ -63,7 +63,7 @@ impl<'a> Statement<'a> {
         if changes_schema {
             rules::check_names(sql)?;
         }
-        transaction.check_read(transaction.writer().check_extensions(sql, kind))?;
+        transaction.check_read(transaction.writer().check_extensions(sql, &call))?;
         let parameters = parameters::query_for(&raw).map(|query| db.prepare_cached(&query));
         let parameters = transaction.check_read(parameters.transpose())?;
         let write = Write { raw, sql: sql.into(), parameters };

@@ -5,7 +5,7 @@ use jraft_db::sqlite::Sqlite;
 use jraft_db::sqlite::rusqlite::functions::FunctionFlags;
 use jraft_db::sqlite::rusqlite::{self, Connection};
 
-use super::{Member, NUMBERS, location, with_function};
+use super::{Member, NUMBERS, command, location, with_function};
 use crate::support::assert_contains;
 
 fn add_uuid(db: &Connection) -> rusqlite::Result<()> {
@@ -85,6 +85,48 @@ fn new_function_or_collation_cannot_write_before_next_migration() {
         for (_, sql) in NEW_WRITES {
             member.execute(sql).expect(sql);
         }
+    }
+}
+
+#[test]
+fn database_without_recorded_extensions_keeps_all_in_first_protocol_version() {
+    let write = |member: &Member, protocol_version, sql: &str| {
+        let mut call = command();
+        call.protocol_version = protocol_version;
+        member.commit(&call, |db| Ok(db.execute_batch(sql)?))
+    };
+    let half = with_function("half", |number| number / 2);
+    let member = Member::with_schema("CREATE TABLE t(a)").restart(half);
+    write(&member, 1, "INSERT INTO t VALUES(half(2))").unwrap();
+    assert_contains(write(&member, 2, "INSERT INTO t VALUES(half(2))").unwrap_err(), "half()");
+
+    member.migrate("").unwrap();
+    let member = member.restart(second_release);
+    for protocol_version in [1, 2] {
+        write(&member, protocol_version, "INSERT INTO t VALUES(half(2))").unwrap();
+        let result = write(&member, protocol_version, "INSERT INTO t VALUES(twice(2))");
+        assert_contains(result.unwrap_err(), "twice()");
+    }
+}
+
+#[test]
+fn replay_may_call_function_that_oldest_sqlite_lacks() {
+    let plain = Connection::open_in_memory().unwrap();
+    let has_function = plain.prepare("SELECT json_array_insert('[]', '$[0]', 1)").is_ok();
+    let statement = |name| format!("INSERT INTO t VALUES({name:17}('[1]', '$[0]', json('[]')))");
+    let leader = Member::with_schema("CREATE TABLE t(a)");
+    // No current build records this function, so put it in the place of another.
+    let mut writes = leader.execute(&statement("json_set")).unwrap();
+    let start = writes.windows(6).position(|bytes| bytes == b"INSERT").unwrap();
+    let old_statement = statement("json_array_insert");
+    writes[start..][..old_statement.len()].copy_from_slice(old_statement.as_bytes());
+
+    let follower = Member::with_schema("CREATE TABLE t(a)");
+    let db = follower.store.begin().unwrap();
+    assert_eq!(follower.store.replay(&db, &writes).is_ok(), has_function);
+    if has_function {
+        follower.store.commit(db, b"header").unwrap();
+        assert_eq!(follower.text("SELECT a FROM t"), "[[],1]");
     }
 }
 

@@ -240,7 +240,7 @@ fn format_of_recordings_is_stable() {
         "x 2030-01-01-972091869234291113"
     );
     let db = member.store.begin().unwrap();
-    assert_contains(member.store.replay(&db, b"\x02\0").unwrap_err(), "found format 2");
+    assert_contains(member.store.replay(&db, b"\x02\0").unwrap_err(), "has format 2");
 }
 
 #[test]

@@ -105,6 +105,7 @@ impl<A: App> Database for OnDiskApp<A> {
         &mut self,
         snapshot: &SnapshotReader,
         _: &ApplyContext,
+        _protocol_version: u32,
         position: Position,
     ) -> Result<(), ApplyError> {
         self.database.clear();

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Buf;
+use jraft_spi::format::Format;
 use jraft_spi::{RaftError, Status};
 
 use super::backoff::{AbortBackoff, PauseRetry};
@@ -25,8 +26,8 @@ use crate::state_machine::{
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::worker::fsm::shutdown_status;
 
-/// The first byte of the header.
-const FORMAT: u8 = 2;
+/// Its version is the first byte of the header.
+const FORMAT: Format = Format::new("header of the database", 2..=2);
 /// The free space is measured once per this many bytes of an import.
 const IMPORT_BUFFER_BYTES: usize = 128 << 10;
 const OPENED_FIRST: &str = "`open` must be the first call";
@@ -240,6 +241,7 @@ impl<A: StoredApp> StoredDatabase<A> {
         &self,
         snapshot: &SnapshotReader,
         context: &ApplyContext,
+        protocol_version: u32,
         position: Position,
     ) -> io::Result<()> {
         let store = self.store();
@@ -252,7 +254,14 @@ impl<A: StoredApp> StoredDatabase<A> {
         }
         let transaction = store.begin()?;
         if needs_conversion {
-            evaluation::convert(&*self.app, &**store, &transaction, snapshot, context)?;
+            evaluation::convert(
+                &*self.app,
+                &**store,
+                &transaction,
+                snapshot,
+                context,
+                protocol_version,
+            )?;
         }
         store.commit(transaction, &header(context.version, position))
     }
@@ -292,15 +301,14 @@ fn export<S: Store>(view: &S::View, writer: &mut SnapshotWriter<'_>) -> io::Resu
 }
 
 /// Returns the schema version and the position.
-pub(crate) fn parse_header(header: &[u8]) -> Result<(u32, Position), ApplyError> {
-    let message = "the database is corrupt, or was written by another version of jraft";
-    let mut rest = header.strip_prefix(&[FORMAT]).ok_or(message)?;
-    let version = rest.try_get_u32()?;
-    Ok((version, Position::from_bytes(rest)?))
+pub(crate) fn parse_header(mut header: &[u8]) -> Result<(u32, Position), ApplyError> {
+    FORMAT.check(header.try_get_u8()?)?;
+    let version = header.try_get_u32()?;
+    Ok((version, Position::from_bytes(header)?))
 }
 
 fn header(version: u32, position: Position) -> Vec<u8> {
-    [&[FORMAT][..], &version.to_be_bytes(), &position.to_bytes()].concat()
+    [&[FORMAT.newest()][..], &version.to_be_bytes(), &position.to_bytes()].concat()
 }
 
 /// Replays the recordings of one entry, each of which is a string.
@@ -401,9 +409,11 @@ impl<A: StoredApp> Database for StoredDatabase<A> {
         &mut self,
         snapshot: &SnapshotReader,
         context: &ApplyContext,
+        protocol_version: u32,
         position: Position,
     ) -> Result<(), ApplyError> {
-        self.full_disk_retry().run(|| self.try_load(snapshot, context, position))?;
+        self.full_disk_retry()
+            .run(|| self.try_load(snapshot, context, protocol_version, position))?;
         self.needs_clear = false;
         self.is_imported = false;
         self.schema_version = context.version;

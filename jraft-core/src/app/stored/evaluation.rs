@@ -2,7 +2,7 @@
 //!
 //! The writes of an entry are a sequence of *recordings*, each a string that holds the result of
 //! one [`Store::record`](super::Store::record). A command has up to two, for `on_time` and `apply`.
-//! A version entry has one for each migration.
+//! A version entry has one for each migration, or a single one if it raises only the protocol version.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -224,6 +224,7 @@ fn command_call(context: &EvaluationContext, writes: &[u8]) -> Call {
     let reserved = writes.len() + RECORDING_OVERHEAD_BYTES + MAX_FAILURE_LEN + 2;
     Call {
         kind: CallKind::Command,
+        protocol_version: context.protocol_version,
         time: context.entry.time,
         seed: context.seed,
         max_bytes: context.max_bytes.saturating_sub(reserved),
@@ -232,7 +233,7 @@ fn command_call(context: &EvaluationContext, writes: &[u8]) -> Call {
 }
 
 /// Runs the migrations after version `from`, up to that of `context`. Returns their recordings, or
-/// why one has failed.
+/// why one has failed. If there is none, the store gets one empty call.
 fn migrate<A: StoredApp>(
     app: &A,
     store: &DynStore<A>,
@@ -241,15 +242,17 @@ fn migrate<A: StoredApp>(
     from: u32,
 ) -> io::Result<Result<Vec<u8>, String>> {
     let mut writes = Vec::new();
-    for version in from + 1..=context.entry.version {
+    let last = context.entry.version;
+    for version in last.min(from + 1)..=last {
         let call = Call {
             kind: CallKind::Migration,
+            protocol_version: context.protocol_version,
             time: context.entry.time,
             seed: context.seed.wrapping_add(u128::from(version) << 64),
             max_bytes: context.max_bytes.saturating_sub(writes.len() + RECORDING_OVERHEAD_BYTES),
             timeout: None,
         };
-        let run = || app.migrate(transaction, version);
+        let run = || if version > from { app.migrate(transaction, version) } else { Ok(()) };
         match record::<A, _>(store, transaction, &call, "migrate", run)? {
             // Even without writes, the entry must reach the store, which records the version.
             Ok(((), recording)) => put_bytes(&mut writes, &recording),
@@ -269,9 +272,11 @@ pub(super) fn convert<A: StoredApp>(
     transaction: &TransactionOf<A>,
     snapshot: &SnapshotReader,
     entry: &ApplyContext,
+    protocol_version: u32,
 ) -> io::Result<()> {
     let context = EvaluationContext {
         entry: *entry,
+        protocol_version,
         seed: 0,
         max_bytes: usize::MAX,
         timeout: Duration::MAX,
@@ -279,7 +284,7 @@ pub(super) fn convert<A: StoredApp>(
     };
     migrate(app, store, transaction, &context, /* from */ 0)?.map_err(io::Error::other)?;
 
-    let call = Call { time: entry.time, ..Call::new(CallKind::Conversion) };
+    let call = Call { protocol_version, time: entry.time, ..Call::new(CallKind::Conversion) };
     let run = || app.convert(transaction, snapshot, entry.version);
     match record::<A, _>(store, transaction, &call, "convert", run)? {
         Ok(_) => Ok(()),

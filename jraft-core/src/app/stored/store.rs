@@ -3,6 +3,8 @@
 use std::io::{self, BufRead, Write};
 use std::time::Duration;
 
+use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
+
 use crate::app::read::Interrupt;
 use crate::command::sql::SqlResult;
 use crate::service::Location;
@@ -269,6 +271,9 @@ pub trait Store: Send + Sync + 'static {
 pub struct Call {
     /// Which function of the application runs.
     pub kind: CallKind,
+    /// The protocol version of jraft that all members support. A store that writes for more than
+    /// one build uses a new encoding only from the version that has introduced it.
+    pub protocol_version: u32,
     /// What the database reports as the current time, also in the replay.
     pub time: GroupTime,
     /// Seeds the random numbers that the database generates, also in the replay.
@@ -282,9 +287,16 @@ pub struct Call {
 }
 
 impl Call {
-    /// Describes a call without limits, at time 0 and with the seed 0.
+    /// Describes a call without limits, at time 0, with the seed 0 and this build's protocol version.
     pub const fn new(kind: CallKind) -> Self {
-        Self { kind, time: GroupTime(0), seed: 0, max_bytes: usize::MAX, timeout: None }
+        Self {
+            kind,
+            protocol_version: PROTOCOL_VERSION,
+            time: GroupTime(0),
+            seed: 0,
+            max_bytes: usize::MAX,
+            timeout: None,
+        }
     }
 }
 
@@ -293,7 +305,8 @@ impl Call {
 pub enum CallKind {
     /// `apply`, `on_time` or `wake_at`.
     Command,
-    /// `migrate`, for one version.
+    /// `migrate`, for one version. A new [protocol version](Call::protocol_version) also has such a
+    /// call, in which the application does nothing.
     Migration,
     /// `convert`. It runs on every member, and its transaction is committed. Its writes are never
     /// replayed and may be as large as the database, so the store should return none.

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use jraft_consensus::Rejection;
+use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
 use jraft_spi::{LogId, NodeOptions, RaftError, Status, Term};
 
 use super::database::StoredDatabase;
@@ -149,6 +150,7 @@ impl<A: StoredApp> TestApp<A> {
         let mut entry = self.last;
         entry.id.index = entry.id.index.next();
         EvaluationContext {
+            protocol_version: PROTOCOL_VERSION,
             entry,
             seed: entry.id.index.0.into(),
             max_bytes: options.runtime.frame_limit() / 2,

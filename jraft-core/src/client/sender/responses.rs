@@ -184,7 +184,8 @@ impl Sender {
 
     /// Fails the waiting calls if the error of a probe shows that they cannot succeed.
     fn on_probe_failure(&mut self, status: &Status) {
-        if status.is(RaftError::EACCES) {
+        // A probe has no calls, so only its version can be invalid.
+        if status.is(RaftError::EACCES) || status.is(RaftError::EINVAL) {
             for call in self.waiting.iter_mut().flat_map(|waiting| waiting.drain(..)) {
                 call.complete(CommandResult::Rejected(status.clone()));
             }

@@ -14,6 +14,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use jraft_consensus::admission::batch::{BatchHeader, BatchOutcome};
+use jraft_spi::format::Format;
 use jraft_spi::{GroupId, HistoryId, LogId, LogIndex, PeerId, Status, Term};
 use smol_str::ToSmolStr;
 
@@ -26,7 +27,7 @@ use crate::command::wire::{
 pub(crate) const MAX_COMMANDS: usize = 1024;
 /// The bytes that a request adds to each command.
 pub(crate) const COMMAND_OVERHEAD: usize = 16;
-const VERSION: u8 = 1;
+const FORMAT: Format = Format::new("batch of forwarded commands", 1..=1);
 
 // The first byte of a response.
 const COMMITTED: u8 = 0;
@@ -64,7 +65,7 @@ pub(crate) fn encode_request(header: &BatchHeader, commands: &[BatchCommand<'_>]
     // With spare capacity, the conversion to `Bytes` would allocate again.
     let header_len = 1 + size_of_val(&numbers) + size_of::<u32>() + sender.len();
     let mut bytes = Vec::with_capacity(header_len + len);
-    bytes.put_u8(VERSION);
+    bytes.put_u8(FORMAT.newest());
     for number in numbers {
         bytes.put_u64(number);
     }
@@ -80,7 +81,7 @@ pub(crate) fn encode_request(header: &BatchHeader, commands: &[BatchCommand<'_>]
 pub(crate) fn decode_request(
     mut bytes: &[u8],
 ) -> Result<(BatchHeader, BatchCommands<'_>), MalformedMessage> {
-    get_version(&mut bytes, VERSION)?;
+    get_version(&mut bytes, &FORMAT)?;
     let header = BatchHeader {
         term: Term(bytes.try_get_u64()?),
         history_id: HistoryId::new(bytes.try_get_u64()?),

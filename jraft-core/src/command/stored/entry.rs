@@ -16,6 +16,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use jraft_spi::Status;
+use jraft_spi::format::Format;
 
 use crate::command::dedup::request_table::Fingerprint;
 use crate::command::envelope::{self, Envelope};
@@ -25,7 +26,7 @@ use crate::command::wire::{
 use crate::state_machine::GroupTime;
 
 /// The first byte. It differs from that of an envelope.
-const FORMAT: u8 = 2;
+const FORMAT: Format = Format::new("log entry of a `StoredApp`", 2..=2);
 
 const APPLIED: u8 = 0;
 const DUPLICATE: u8 = 1;
@@ -75,7 +76,7 @@ impl EvaluatedEntry {
 
     pub(crate) fn decode(payload: &Bytes) -> Result<Self, MalformedMessage> {
         let mut rest = &payload[..];
-        get_version(&mut rest, FORMAT)?;
+        get_version(&mut rest, &FORMAT)?;
         let envelope = Envelope::decode(get_bytes(&mut rest)?)?;
         let fingerprint = rest.try_get_u64()?;
         let verdict = match rest.try_get_u8()? {
@@ -100,7 +101,7 @@ pub(crate) fn encode_into(
     fingerprint: Fingerprint,
     verdict: &Verdict,
 ) {
-    bytes.put_u8(FORMAT);
+    bytes.put_u8(FORMAT.newest());
     put_bytes(bytes, envelope);
     let envelope_start = bytes.len() - envelope.len();
     envelope::replace_time(&mut bytes[envelope_start..], time);

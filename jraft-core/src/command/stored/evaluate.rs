@@ -11,6 +11,7 @@ use bytes::Bytes;
 use jraft_consensus::admission::rounds::Round;
 use jraft_consensus::health::FsmMethod;
 use jraft_consensus::log::EntrySlice;
+use jraft_spi::message::SupportedVersions;
 use jraft_spi::sim::threshold;
 use jraft_spi::{LogEntry, LogId, RaftError, Status};
 
@@ -20,7 +21,7 @@ use super::round_keys::RoundKeys;
 use crate::command::dedup::request_table::{Fingerprint, fingerprint};
 use crate::command::envelope::{Content, Envelope};
 use crate::command::member::Member;
-use crate::command::versions::confirmed_app_version;
+use crate::command::versions::{confirmed_app_version, needs_migration};
 use crate::node::NodeImpl;
 use crate::state_machine::{
     ApplyContext, Evaluation, EvaluationContext, GroupTime, RoundEvaluator,
@@ -57,7 +58,7 @@ impl StoredHost {
             seeds,
             last_id: round.base,
             time,
-            version: self.library.version,
+            versions: self.library.forwarding.recorded_versions(),
             buffer: Vec::new(),
             entry_lens: Vec::with_capacity(round.payloads.len()),
             has_ended: false,
@@ -96,8 +97,8 @@ struct RoundBuilder<'a> {
     last_id: LogId,
     /// The group time of all entries of the round.
     time: GroupTime,
-    /// The application version at the base.
-    version: u32,
+    /// The versions that the log records at the base.
+    versions: SupportedVersions,
     /// The entries so far, which share one allocation.
     buffer: Vec<u8>,
     entry_lens: Vec<usize>,
@@ -115,7 +116,7 @@ impl RoundBuilder<'_> {
         }
         let Some(writes) = entry.writes() else { return Ok(()) };
         let time = time.expect("a command must have a timestamp");
-        self.evaluator.repeat(&ApplyContext::new(id, time, self.version), writes)
+        self.evaluator.repeat(&ApplyContext::new(id, time, self.versions.app_version), writes)
     }
 
     /// Evaluates the next proposal and adds its entry, unless it must wait for the next round.
@@ -139,13 +140,15 @@ impl RoundBuilder<'_> {
                 let evaluation = self.evaluator.time(&context)?;
                 self.verdict_of(Evaluation { reply: Bytes::new(), ..evaluation })
             }
-            (Ok(()), Content::RaiseVersion(versions)) if versions.app_version > self.version => {
+            (Ok(()), Content::RaiseVersion(versions))
+                if needs_migration(self.versions, versions) =>
+            {
                 // A migration may take long, and the commands behind it need its schema.
                 self.has_ended = true;
                 if !self.entry_lens.is_empty() {
                     return Ok(());
                 }
-                self.migrate(header, versions.app_version)?
+                self.migrate(header, versions)?
             }
             (Ok(()), _) => Verdict::NO_WRITES,
         };
@@ -181,12 +184,15 @@ impl RoundBuilder<'_> {
         Ok(())
     }
 
-    fn migrate(&mut self, header: &[u8], version: u32) -> io::Result<Verdict> {
+    fn migrate(&mut self, header: &[u8], next: SupportedVersions) -> io::Result<Verdict> {
+        let from = self.versions.app_version;
+        let version = next.app_version.max(from);
         let mut context = self.next_context(header);
         context.entry.version = version;
+        context.protocol_version = context.protocol_version.max(next.protocol_version);
         self.node.mark_call_as(FsmMethod::Migrate);
-        let is_upgrade = !self.leader.forwarding.awaits_first_migration();
-        match self.evaluator.migrate(&context, self.version)? {
+        let is_upgrade = version > from && !self.leader.forwarding.awaits_first_migration();
+        match self.evaluator.migrate(&context, from)? {
             // A migration can take minutes, in which the operator may have begun a rollback.
             Ok(_) if is_upgrade && confirmed_app_version(self.leader) < version => {
                 let message = format!(
@@ -206,7 +212,8 @@ impl RoundBuilder<'_> {
         let id = LogId::new(self.last_id.index.next(), self.last_id.term);
         let overhead = entry::OVERHEAD_BYTES + header.len();
         EvaluationContext {
-            entry: ApplyContext::new(id, self.time, self.version),
+            entry: ApplyContext::new(id, self.time, self.versions.app_version),
+            protocol_version: self.versions.protocol_version,
             seed: u128::from((self.seeds)()) << 64 | u128::from((self.seeds)()),
             max_bytes: self.node.max_payload_bytes().saturating_sub(overhead),
             timeout: Duration::from_millis(self.node.options.evaluation_timeout_ms),

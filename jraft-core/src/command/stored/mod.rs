@@ -29,6 +29,7 @@ use bytes::Bytes;
 use jraft_consensus::admission::rounds::Round;
 use jraft_consensus::effect::FsmNotice;
 use jraft_spi::message::StartMethod;
+use jraft_spi::message::SupportedVersions;
 use jraft_spi::snapshot::OMITTED_FILE;
 use jraft_spi::{ConfigurationEntry, GroupId, HistoryId, LogId, Term};
 
@@ -36,8 +37,8 @@ use super::library_state::LibraryState;
 use crate::node::AppPart;
 use crate::state_machine::log_file::LogFile;
 use crate::state_machine::{
-    ApplyContext, ApplyError, DATABASE_FILE, Database, Entries, HostedMachine, LIBRARY_STATE_FILE,
-    PendingSync, Position, SaveSnapshot, SnapshotReader,
+    ApplyContext, ApplyError, DATABASE_FILE, Database, Entries, GroupTime, HostedMachine,
+    LIBRARY_STATE_FILE, PendingSync, Position, SaveSnapshot, SnapshotReader,
 };
 
 /// How many election timeouts a new leader waits before a migration, to know that all members run.
@@ -141,8 +142,7 @@ impl HostedMachine for StoredHost {
     fn load_snapshot(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         self.check_replaceable(snapshot.members())?;
         let metadata = self.library.read(snapshot)?;
-        let version = metadata.versions.app_version;
-        self.load_database(snapshot, &ApplyContext::new(snapshot.last(), metadata.time, version))?;
+        self.load_database(snapshot, metadata.time, metadata.versions)?;
         self.library.restore(metadata, self.database.wake_at());
         Ok(())
     }
@@ -173,8 +173,7 @@ impl HostedMachine for StoredHost {
             self.library.finish_batch(entries, self.database.wake_at());
             Ok(())
         })?;
-        let context = ApplyContext::new(snapshot.last(), self.library.time, self.library.version);
-        self.load_database(snapshot, &context)
+        self.load_database(snapshot, self.library.time, self.library.forwarding.recorded_versions())
     }
 
     fn resume(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
@@ -216,10 +215,12 @@ impl StoredHost {
     fn load_database(
         &mut self,
         snapshot: &SnapshotReader,
-        context: &ApplyContext,
+        time: GroupTime,
+        versions: SupportedVersions,
     ) -> Result<(), ApplyError> {
+        let context = ApplyContext::new(snapshot.last(), time, versions.app_version);
         let position = self.origin.at(snapshot.last(), snapshot.members().history_id);
-        self.database.load(snapshot, context, position)?;
+        self.database.load(snapshot, &context, versions.protocol_version, position)?;
         self.stored = position;
         Ok(())
     }

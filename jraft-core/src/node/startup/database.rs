@@ -30,6 +30,9 @@ use super::recovery::Stored;
 use crate::state_machine::{ApplyError, HostedMachine, Position, SnapshotReader};
 
 const GUIDE: &str = "See docs/tasks/group/lost-database.md";
+const CHECKPOINT_WITHOUT_DATABASE: &str = "its state is in the database of a `StateMachine`, which \
+    this build cannot resume from. Nothing was deleted. Take a backup with the build that wrote it, \
+    and restore that";
 
 /// A state machine that has been opened.
 pub(crate) struct OpenedMachine {
@@ -83,7 +86,10 @@ impl OpenedMachine {
         meta: &RaftMeta,
     ) -> Result<Option<OpenedDatabase>, StorageError> {
         let refuse = |text: &str| Err(StorageError::Other(format!("cannot start {id}: {text}")));
-        let Some(position) = self.position else { return Ok(None) };
+        let Some(position) = self.position else {
+            // Its entries would be applied to an empty state, or twice to the database.
+            return self.checkpoint.map_or(Ok(None), |_| refuse(CHECKPOINT_WITHOUT_DATABASE));
+        };
         if !options.raft.sync {
             return refuse("a `StoredApp` needs the option `sync`, which is off");
         }

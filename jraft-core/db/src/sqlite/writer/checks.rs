@@ -1,28 +1,28 @@
 //! The checks with which the leader fails a call that the authorizer could not refuse.
 
-use jraft_core::store::CallKind;
+use jraft_core::store::{Call, CallKind};
 use rusqlite::{Result, StatementStatus};
 
 use super::Writer;
 use crate::sqlite::dump;
 use crate::sqlite::errors::{refused, sql_error};
+use crate::sqlite::extensions::RECORDED_SINCE;
 use crate::sqlite::integrity::overfull_partial_indexes;
 use crate::sqlite::rules::internal;
 
 impl Writer {
     /// Fails if the write `statement` names a function or a collation that it may not use.
-    pub(in crate::sqlite) fn check_extensions(
-        &self,
-        statement: &str,
-        kind: CallKind,
-    ) -> Result<()> {
-        match kind {
-            _ if self.extensions.is_empty() => Ok(()),
-            CallKind::Command => self.schema()?.forbidden.check(statement),
-            CallKind::Migration | CallKind::Conversion => {
-                self.extensions.forbidden(&self.extensions.keys()).check(statement)
+    pub(in crate::sqlite) fn check_extensions(&self, statement: &str, call: &Call) -> Result<()> {
+        if self.extensions.is_empty() {
+            return Ok(());
+        }
+        if call.kind == CallKind::Command {
+            let schema = self.schema()?;
+            if schema.has_recorded_extensions || call.protocol_version >= RECORDED_SINCE {
+                return schema.forbidden.check(statement);
             }
         }
+        self.extensions.forbidden(&self.extensions.keys()).check(statement)
     }
 
     /// Fails if the last write has stored something that the authorizer could not refuse.

@@ -45,7 +45,8 @@ const SET_CHANGES: &str = "
     ON CONFLICT DO UPDATE SET parent = NULL";
 
 /// `jraft_sequence` leaves the table `sqlite_sequence`, so that every member has that table.
-/// Row 1 of `jraft_header` has the version of SQLite that has built the indexes.
+/// Row 1 of `jraft_header` has the version of SQLite that has built the indexes. Row 2 is reserved
+/// for the version of these tables.
 const INTERNAL_TABLES: &str = "
     BEGIN;
     CREATE TABLE jraft_sequence(id INTEGER PRIMARY KEY AUTOINCREMENT);

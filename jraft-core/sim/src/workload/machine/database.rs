@@ -65,12 +65,15 @@ impl Database for SimStateMachine {
         &mut self,
         snapshot: &SnapshotReader,
         context: &ApplyContext,
+        protocol_version: u32,
         position: Position,
     ) -> Result<(), ApplyError> {
         self.connection().clear();
         self.publish(&MachineState::default());
         self.load_state(snapshot, |app| {
-            app.database().map_or(Ok(()), |database| database.load(snapshot, context, position))
+            app.database().map_or(Ok(()), |database| {
+                database.load(snapshot, context, protocol_version, position)
+            })
         })?;
         self.commit(position);
         Ok(())
