@@ -18,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [model, sim, shuttle, process, slow, fuzz, package]
+        stage: [model, sim, shuttle, process, upgrade, slow, fuzz, package]
     uses: ./.github/workflows/stage.yml
     with:
       stage: ${{ matrix.stage }}

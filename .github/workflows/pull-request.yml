@@ -19,9 +19,11 @@ jobs:
       matrix:
         stage:
           - fmt
+          - python
           - clippy
           - doc
           - test
+          - releases
           - corpus
           - quick-start
           - book

@@ -45,8 +45,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          # `semver` needs the history to find the last release.
-          fetch-depth: ${{ inputs.stage == 'semver' && '0' || '1' }}
+          # These stages compare the commit with earlier ones.
+          fetch-depth: ${{ contains(fromJSON('["releases", "semver", "upgrade"]'), inputs.stage) && '0' || '1' }}
 
       - name: Install toolchains and system packages
         id: tools

@@ -10,6 +10,7 @@ mod layering;
 mod manifests;
 mod monitoring;
 mod packages;
+mod releases;
 mod shape;
 mod source;
 mod statements;

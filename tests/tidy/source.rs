@@ -8,6 +8,9 @@ use std::sync::{LazyLock, OnceLock};
 pub(crate) use jraft_tests::programs::root;
 use jraft_tests::sources;
 
+/// Its subdirectories hold copies from earlier commits, to which no current rule applies.
+pub(crate) const RELEASES: &str = "tests/releases";
+
 /// A file of the repository.
 pub(crate) struct Source {
     /// Relative to the repository root.
@@ -177,8 +180,11 @@ pub(crate) fn repository() -> &'static [Source] {
 fn read_repository() -> Vec<Source> {
     let root = root();
     let is_checked = |path: &PathBuf| {
-        path.starts_with(".ci")
-            || EXTENSIONS.iter().any(|extension| path.extension() == Some(extension.as_ref()))
+        let is_frozen =
+            path.parent().is_some_and(|dir| dir.starts_with(RELEASES) && dir != RELEASES);
+        let is_text =
+            EXTENSIONS.iter().any(|extension| path.extension() == Some(extension.as_ref()));
+        path.starts_with(".ci") || (is_text && !is_frozen)
     };
     let read = |path: PathBuf| {
         let text = fs::read_to_string(root.join(&path)).unwrap();

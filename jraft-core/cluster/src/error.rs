@@ -101,7 +101,7 @@ impl Error {
         self
     }
 
-    /// Like [`Self::map_message`], for advice about a broken file. A file of a newer build is intact.
+    /// Like [`Self::map_message`], for advice about a broken file. A newer build's file is intact.
     pub(crate) fn map_message_unless_unsupported(
         self,
         rewrite: impl FnOnce(&str) -> String,

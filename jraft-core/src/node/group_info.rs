@@ -54,12 +54,12 @@ impl NodeImpl {
 
 #[cfg(test)]
 mod tests {
-    use crate::internal::PROTOCOL_VERSION;
     use std::sync::Arc;
 
     use jraft_spi::PeerId;
 
     use super::*;
+    use crate::internal::PROTOCOL_VERSION;
     use crate::service::RaftGroupService;
     use crate::state_machine::{ApplyError, Entries, StateMachine};
     use crate::support::{in_virtual_time, runtime, wait_until};

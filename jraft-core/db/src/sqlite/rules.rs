@@ -27,8 +27,8 @@ const INTERNAL_TABLES: [&str; 6] = [
     "pragma_page_size",
 ];
 
-/// The functions that the oldest supported SQLite lacks. The log of an older build can call them, so
-/// they are refused only when a call is recorded.
+/// The functions that the oldest supported SQLite lacks. The log of an older build can call them,
+/// so they are refused only when a call is recorded.
 const NEW_FUNCTIONS: [&str; 2] = ["json_array_insert", "jsonb_array_insert"];
 const NEW_FUNCTION: &str = "json_array_insert() or jsonb_array_insert(); a member with SQLite 3.51 \
     lacks them, so compute the value in Rust";

@@ -2,7 +2,8 @@
 //!
 //! The writes of an entry are a sequence of *recordings*, each a string that holds the result of
 //! one [`Store::record`](super::Store::record). A command has up to two, for `on_time` and `apply`.
-//! A version entry has one for each migration, or a single one if it raises only the protocol version.
+//! A version entry has one for each migration, or a single one if it raises only the protocol
+//! version.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -287,7 +287,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// Describes a call without limits, at time 0, with the seed 0 and this build's protocol version.
+    /// Describes a call without limits, at time 0, with the seed 0 and the newest protocol version.
     pub const fn new(kind: CallKind) -> Self {
         Self {
             kind,

@@ -1,10 +1,10 @@
-//! Records the frames between a leader and a new member, and replays them to this build.
+//! Replays the frames between a leader and a new member, which installs a snapshot, receives
+//! entries, forwards a command and reads.
 //!
 //! This covers the format in which each store records its writes. A restart does not, because a
 //! database that was shut down already holds all entries.
 
 use std::path::Path;
-use std::time::Duration;
 
 use jraft_core::store::Stored;
 use jraft_core::task::Application;
@@ -14,7 +14,7 @@ use jraft_tests::world::World;
 
 use super::apps::{InMemory, InRows, InSqlite, read_row};
 use super::frames::Recording;
-use super::{BEHIND_FIRST, BEHIND_SECOND, FIRST, SECOND};
+use super::{FIRST, SECOND};
 
 type Service<C> = RaftGroupService<AppHandle<<C as Counter>::App>>;
 
@@ -27,33 +27,10 @@ pub(super) trait Counter: Sized + 'static {
     fn sum(view: &<Self::App as Application>::View) -> i64;
 }
 
-/// Adds a member, which installs a snapshot, receives entries, forwards a command and reads.
-pub(super) fn record_frames<C: Counter>(dir: &Path) {
-    let data = tempfile::tempdir().unwrap();
-    let world = World::with_virtual_time();
-    let to_leader = Recording::start(&world, FIRST, BEHIND_FIRST);
-    let to_follower = Recording::start(&world, SECOND, BEHIND_SECOND);
-    let leader = member::<C>(&world, &data.path().join("1"), FIRST, BEHIND_FIRST);
-    let follower = member::<C>(&world, &data.path().join("2"), SECOND, BEHIND_SECOND);
-    world.block_on(async {
-        leader.handle().propose(1).await.unwrap();
-        leader.node().snapshot().await.unwrap();
-        // A timer compacts the log.
-        world.env().sleep(Duration::from_secs(5)).await;
-        leader.handle().propose(10).await.unwrap();
-        leader.node().add_peer(SECOND.parse().unwrap()).await.unwrap();
-        follower.handle().propose(100).await.unwrap();
-        assert_eq!(follower.handle().read(C::sum).await.unwrap(), 111);
-    });
-    world.wait(Duration::from_millis(300));
-    to_leader.save(&dir.join("to-leader"));
-    to_follower.save(&dir.join("to-follower"));
-}
-
 /// Starts a member, and checks that the recorded leader brings it up to date.
 pub(super) fn follow<C: Counter>(dir: &Path) {
     let world = World::with_virtual_time();
-    let follower = member::<C>(&world, &dir.join("follower"), SECOND, SECOND);
+    let follower = member::<C>(&world, &dir.join("follower"));
     Recording::load(&dir.join("to-leader")).replay_responses(&world, FIRST);
     Recording::load(&dir.join("to-follower")).replay_requests(&world, SECOND);
     world.until("the entries are applied", || {
@@ -63,13 +40,11 @@ pub(super) fn follow<C: Counter>(dir: &Path) {
     assert_eq!(world.block_on(follower.handle().read(C::sum)).unwrap(), 111);
 }
 
-fn member<C: Counter>(world: &World, data: &Path, id: &str, listen: &str) -> Service<C> {
-    let builder = RaftGroupService::builder("sum", id)
+fn member<C: Counter>(world: &World, data: &Path) -> Service<C> {
+    let builder = RaftGroupService::builder("sum", SECOND)
         .runtime(&world.runtime().build().unwrap())
-        .listen(listen)
         .data_dir(data)
         .configure(|options| options.raft.log_retention_bytes = 0);
-    let builder = if id == FIRST { builder.initial_conf(id) } else { builder };
     world.block_on(C::start(builder)).unwrap()
 }
 

@@ -1,4 +1,4 @@
-//! Records the requests to one address with their responses, and replays either side.
+//! Replays either side of the recorded requests to one address and their responses.
 //!
 //! A recording is the two files `NAME.requests` and `NAME.responses`. Each is a sequence of bolt
 //! frames, and frames at the same position belong together.
@@ -14,44 +14,14 @@ use jraft_rpc::bolt::{Accepts, BoltCodec, Frame, RequestFrame, ResponseFrame};
 use jraft_tests::wire::codec;
 use jraft_tests::world::World;
 use parking_lot::Mutex;
-use tokio_util::codec::{Decoder, Encoder, Framed};
+use tokio_util::codec::{Decoder, Framed};
 
 type Connection = Framed<Box<dyn Stream>, BoltCodec>;
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct Recording(Arc<Mutex<Vec<(RequestFrame, ResponseFrame)>>>);
 
 impl Recording {
-    /// Listens on `address`, and forwards the requests to `server`.
-    pub(super) fn start(world: &World, address: &str, server: &str) -> Self {
-        let (this, net, server) = (Self::default(), world.net(), server.parse().unwrap());
-        let exchanges = Arc::clone(&this.0);
-        listen(world, address, move |mut client| {
-            let (exchanges, server) = (Arc::clone(&exchanges), net.connect(&server));
-            async move {
-                let mut server = codec(Accepts::Responses).framed(server.await.ok()?);
-                loop {
-                    let Frame::Request(request) = client.next().await?.ok()? else { continue };
-                    let response = call(&mut server, &request).await?;
-                    exchanges.lock().push((request, response.clone()));
-                    client.send(Frame::Response(response)).await.ok()?;
-                }
-            }
-        });
-        this
-    }
-
-    pub(super) fn save(&self, path: &Path) {
-        let (mut requests, mut responses) = (BytesMut::new(), BytesMut::new());
-        let (exchanges, mut codec) = (self.0.lock().clone(), codec(Accepts::Requests));
-        for (request, response) in exchanges {
-            codec.encode(Frame::Request(request), &mut requests).unwrap();
-            codec.encode(Frame::Response(response), &mut responses).unwrap();
-        }
-        fs::write(path.with_extension("requests"), requests).unwrap();
-        fs::write(path.with_extension("responses"), responses).unwrap();
-    }
-
     pub(super) fn load(path: &Path) -> Self {
         let read = |extension, accepts| {
             let mut bytes = BytesMut::from_iter(fs::read(path.with_extension(extension)).unwrap());
@@ -100,6 +70,23 @@ impl Recording {
         };
         Some(ResponseFrame { id: request.id, ..response })
     }
+}
+
+/// Listens on `address`, and forwards each request to `server` after `change`.
+pub(super) fn relay(world: &World, address: &str, server: &str, change: fn(&mut RequestFrame)) {
+    let net = world.net();
+    let server = server.parse().unwrap();
+    listen(world, address, move |mut client| {
+        let server = net.connect(&server);
+        async move {
+            let mut server = codec(Accepts::Responses).framed(server.await.ok()?);
+            loop {
+                let Frame::Request(mut request) = client.next().await?.ok()? else { continue };
+                change(&mut request);
+                client.send(Frame::Response(call(&mut server, &request).await?)).await.ok()?;
+            }
+        }
+    });
 }
 
 async fn call(server: &mut Connection, request: &RequestFrame) -> Option<ResponseFrame> {
