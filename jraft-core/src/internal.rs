@@ -9,7 +9,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-pub use jraft_consensus::peer_reports::versions::{FIRST_PROTOCOL_VERSION, PROTOCOL_VERSION};
+pub use jraft_consensus::peer_reports::versions::{PROTOCOL_VERSION, first_protocol_version};
 use jraft_spi::env::BoxFuture;
 pub use jraft_spi::format::{Format, UnsupportedFormat};
 pub use jraft_spi::message::SupportedVersions;

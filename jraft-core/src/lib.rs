@@ -210,6 +210,7 @@ pub mod snapshot {
 /// The status, health and metrics of a node.
 pub mod status {
     pub use crate::admin::problem::{ProblemKind, Verdict};
+    pub use crate::admin::protocol_state::ProtocolState;
     #[cfg(feature = "http")]
     pub use crate::monitor::StatusPort;
     pub use crate::node::StatusWatch;

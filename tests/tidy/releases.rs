@@ -71,7 +71,8 @@ fn declared_formats(files: &[Source]) -> Vec<(&str, u32)> {
             let mut parts =
                 file.text.lines().nth(line).unwrap().split("::new(\"").nth(1).unwrap().split('"');
             let name = parts.next().unwrap();
-            let versions = parts.last().unwrap().trim_matches(|char: char| !char.is_ascii_digit());
+            let versions =
+                parts.next_back().unwrap().trim_matches(|char: char| !char.is_ascii_digit());
             let (oldest, newest) = versions.split_once("..=").unwrap();
             let versions = oldest.parse().unwrap()..=newest.parse().unwrap();
             formats.extend(versions.map(|version| (name, version)));

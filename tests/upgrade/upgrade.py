@@ -68,6 +68,8 @@ class Upgrade:
             self.restart(number, self.new)
         self.check_mixed_builds(last)
         require(self.protocol_versions(self.new) == old_versions, "a new format is used too early")
+        if old_versions != {current_protocol_version()}:
+            self.await_status(f"waits for {deployment.addresses[last]}.")
         self.restart(0, self.old)
         self.restart(0, self.new)
 
@@ -121,6 +123,12 @@ class Upgrade:
         for tool in (self.old, self.new):
             self.deployment.wait_until_healthy(tool)
             self.deployment.admin(tool, "check-hash")
+
+    def await_status(self, text: str) -> None:
+        def has_text() -> bool:
+            return text in self.deployment.admin(self.new, "status", must_succeed=False).stdout
+
+        wait_until(f"`status` prints {text!r}", has_text)
 
     def check_rollback_is_refused(self) -> None:
         self.deployment.wait_until_healthy(self.new)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jraft_core::PeerId;
 use jraft_core::internal::health::{
-    GroupHealth, InventoryHealth, Listing, MemberHealth, SharedProblem, UpgradeState,
+    GroupHealth, InventoryHealth, Listing, MemberHealth, ProtocolState, SharedProblem, UpgradeState,
 };
 use jraft_core::members::Endpoint;
 use serde_json::json;
@@ -200,6 +200,7 @@ pub(crate) fn format_processes(health: &InventoryHealth) -> String {
     if let Some(versions) = versions {
         text += &format!("\n{versions}");
     }
+    text += &format_protocol_versions(health.protocol_versions.as_ref());
     for SharedProblem { groups, example, problem, .. } in &health.problems {
         let example = if *groups == 1 { example.to_string() } else { format!("such as {example}") };
         text += &format!("\n{} ({example}): {}", count_of(*groups, "group"), problem.cause);
@@ -257,7 +258,14 @@ fn format_members(group: &GroupHealth) -> String {
     if let Some(versions) = group.app_versions.filter(UpgradeState::is_relevant) {
         text += &format!("\n{versions}");
     }
+    text += &format_protocol_versions(group.protocol_versions.as_ref());
     text.trim_end().to_owned()
+}
+
+/// Returns a line during an upgrade of the library, or nothing.
+fn format_protocol_versions(versions: Option<&ProtocolState>) -> String {
+    let relevant = versions.filter(|versions| versions.is_relevant());
+    relevant.map(|versions| format!("\n{versions}")).unwrap_or_default()
 }
 
 /// Returns a paragraph with the transfers of `groups`, or nothing.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jraft_core::internal::FIRST_PROTOCOL_VERSION;
+use jraft_core::internal::first_protocol_version;
 use jraft_core::internal::health::DISK_STALL_LIMIT;
 use jraft_core::members::Endpoint;
 use jraft_core::rpc::{Access, Identity, RpcError, UserMessage};
@@ -54,7 +54,11 @@ pub(crate) async fn call<R: Rpc>(
     request: &R,
 ) -> Result<R::Response> {
     match runtime.user_client().invoke(to, encode::<R>(request)?, R::TIMEOUT).await {
-        Ok(response) => rmp_serde::from_slice(&response.body).map_err(Error::failed),
+        Ok(response) => rmp_serde::from_slice(&response.body).map_err(|error| {
+            Error::failed(error).map_message(|message| {
+                format!("malformed message from {to}, perhaps another build of jraft: {message}")
+            })
+        }),
         Err(RpcError::Remote(status)) if status.is(RaftError::ENOENT) => {
             let message = format!("{to} is not a machine of a sharded cluster");
             Err(Error::InvalidInput(ErrorDetails::new(message, RpcError::Remote(status))))
@@ -132,10 +136,6 @@ pub(crate) struct Report {
     /// The version of this library.
     pub(crate) library_version: String,
     pub(crate) health: Health,
-}
-
-const fn first_protocol_version() -> u32 {
-    FIRST_PROTOCOL_VERSION
 }
 
 /// What a machine has observed of itself and of the others.

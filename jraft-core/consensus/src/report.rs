@@ -14,6 +14,7 @@ use jraft_spi::{Endpoint, HistoryId, LogId, LogIndex, PeerId};
 use serde::{Deserialize, Serialize};
 
 use crate::node_status::NodeStatus;
+use crate::peer_reports::versions::first_protocol_version;
 
 /// A node's status and health, as returned by `Node::report` and `CliService::list_groups`.
 #[non_exhaustive]
@@ -31,7 +32,15 @@ pub struct NodeReport {
     /// has applied. No older binary can run. 0 for a `StateMachine`, and for a `StoredApp` before
     /// its first migration.
     pub active_app_version: u32,
-    /// Whether the application decides when that version rises, with
+    /// The highest protocol version of jraft that this binary supports.
+    #[serde(default = "first_protocol_version")]
+    pub protocol_version: u32,
+    /// The protocol version that the log records, according to the entries that this node has
+    /// applied. No older binary can run. 0 if it records none, as for a `StateMachine`, and from a
+    /// binary with protocol version 1.
+    #[serde(default)]
+    pub active_protocol_version: u32,
+    /// Whether the application decides when its version rises, with
     /// `RaftGroupBuilder::version_limit`.
     pub has_version_limit: bool,
     /// Whether the node is running or replaying a migration of a `StoredApp`.

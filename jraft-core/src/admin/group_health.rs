@@ -8,6 +8,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use super::protocol_state::ProtocolState;
 use jraft_consensus::health::report::spare_voters;
 use jraft_consensus::{Check, NodeMetrics, NodeReport, PeerReport, TransferReport};
 use jraft_spi::metrics::HistogramSnapshot;
@@ -36,6 +37,7 @@ pub struct GroupHealth {
     pub committed: LogIndex,
     pub load: Load,
     pub app_versions: Option<UpgradeState>,
+    pub protocol_versions: Option<ProtocolState>,
     /// The most severe first. Empty if the group is healthy.
     pub problems: Vec<Problem>,
     /// The members in configuration order, then any other nodes with this group name.
@@ -193,6 +195,7 @@ impl GroupHealth {
             committed: status.committed,
             load: Load::default(),
             app_versions: UpgradeState::of([group], leader.is_some()),
+            protocol_versions: ProtocolState::of([group], leader.is_some()),
             problems,
             members,
             transfers: group.nodes.values().flat_map(|node| node.transfers.clone()).collect(),

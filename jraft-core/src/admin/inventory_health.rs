@@ -5,6 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use super::protocol_state::ProtocolState;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Endpoint, GroupId};
 use serde::Serialize;
@@ -26,6 +27,7 @@ pub struct InventoryHealth {
     /// The sum over all groups since the previous assessment, if there is one.
     pub commits_per_s: Option<f64>,
     pub app_versions: Option<UpgradeState>,
+    pub protocol_versions: Option<ProtocolState>,
     pub processes: Vec<ProcessHealth>,
     /// Each cause once, the most severe first.
     pub problems: Vec<SharedProblem>,
@@ -96,6 +98,7 @@ impl InventoryHealth {
                 .count(),
             commits_per_s: previous.map(|_| rates.fold(0.0, |sum, rate| sum + rate)),
             app_versions: UpgradeState::of(inventory.groups.values(), has_leaders),
+            protocol_versions: ProtocolState::of(inventory.groups.values(), has_leaders),
             processes: assess_processes(inventory, &groups),
             problems: shared_problems(&groups),
             groups,

@@ -11,6 +11,7 @@ mod inventory;
 mod inventory_health;
 mod leader;
 pub(crate) mod problem;
+pub(crate) mod protocol_state;
 mod rebalance;
 mod records;
 mod replace;
@@ -38,6 +39,7 @@ pub(crate) mod health {
     pub use super::problem::{
         DISK_STALL_LIMIT, Problem, format_bytes, format_duration, format_seconds,
     };
+    pub use super::protocol_state::ProtocolState;
     pub use super::records::ClusterRecords;
     pub use super::transfer_table::{TransferRow, TransferTable};
     pub use super::upgrade_state::UpgradeState;

@@ -8,6 +8,7 @@ use jraft_spi::{HistoryId, LogIndex, RaftError, Status};
 use super::health::{Group, GroupHealth, Inventory, InventoryHealth, Listing, Membership};
 use super::inventory::SOFAJRAFT;
 use super::problem::Verdict;
+use super::protocol_state::ProtocolState;
 
 fn report_of(peer: &str) -> NodeReport {
     new_report(NodeStatus::new("g".parse().unwrap(), peer.parse().unwrap()))
@@ -419,6 +420,34 @@ fn rollback_is_not_offered_once_nothing_delays_the_upgrade() {
 
     node(&mut inventory, "g0", "a:1").app_failures.push("the migration has failed".into());
     assert_eq!(can_roll_back(&inventory), Some(true));
+}
+
+#[test]
+fn upgrade_of_library_names_processes_that_are_behind() {
+    let describe = |inventory: &Inventory| {
+        let versions = assess_g0(inventory).protocol_versions;
+        assert_eq!(versions, assess(inventory).protocol_versions);
+        versions.filter(ProtocolState::is_relevant).map(|versions| versions.to_string())
+    };
+    let waiting = "Protocol version 1 of jraft is active. The library can still be rolled back, \
+                   because version 2 waits for c:1.";
+    let mut inventory = healthy_inventory();
+    for (peer, version) in [("a:1", 2), ("b:1", 2), ("c:1", 1)] {
+        for name in ["g0", "g1", "g2", "g3"] {
+            node(&mut inventory, name, peer).protocol_version = version;
+        }
+    }
+    assert_eq!(describe(&inventory), None, "a `StateMachine` records no version");
+
+    node(&mut inventory, "g0", "a:1").active_protocol_version = 1;
+    assert_eq!(describe(&inventory).unwrap(), waiting);
+    node(&mut inventory, "g0", "b:1").active_protocol_version = 2;
+    assert!(describe(&inventory).unwrap().ends_with("cannot be rolled back: upgrade c:1."));
+
+    set_listing(&mut inventory, "c:1", failed(RaftError::EHOSTDOWN));
+    assert_eq!(describe(&inventory), None);
+    node(&mut inventory, "g0", "b:1").active_protocol_version = 1;
+    assert_eq!(describe(&inventory).unwrap(), waiting);
 }
 
 #[test]

@@ -3,13 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
+use jraft_consensus::peer_reports::versions::FIRST_PROTOCOL_VERSION;
 use jraft_spi::env::Env;
 use jraft_spi::format::Format;
 use serde::{Deserialize, Serialize};
 
 use super::BackupError;
 use super::json::decode_json;
-use crate::command::app_version_in;
+use crate::command::versions_in;
 use crate::service::Runtime;
 use crate::service::backup_dir::{Disk, with_path};
 use crate::state_machine::LIBRARY_STATE_FILE;
@@ -18,8 +19,8 @@ use crate::state_machine::LIBRARY_STATE_FILE;
 const MANIFEST: &str = "jraft.manifest.json";
 const FORMAT: Format = Format::new("manifest of a group's backup", 1..=1);
 const MAX_MANIFEST_BYTES: u64 = 1 << 20;
-/// More than the library's state can take.
-const MAX_LIBRARY_STATE_BYTES: u64 = 1 << 32;
+/// The library's state has its versions within this many bytes.
+const VERSIONS_BYTES: usize = 64;
 
 /// When and how a backup was taken. `Display` prints this in one line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +37,11 @@ pub struct Description {
     /// The application version that the data has reached. No older binary can restore it. `None`
     /// for a `StateMachine`.
     pub app_version: Option<u32>,
+    /// The protocol version of jraft that the data has reached. No older binary can restore it.
+    /// `None` for a `StateMachine`, unless the kind is [`OneInstant`](BackupKind::OneInstant), and
+    /// if the program that took the backup had protocol version 1.
+    #[serde(default)]
+    pub protocol_version: Option<u32>,
     /// The groups, or the directories of the shards, that were copied without a quorum.
     #[serde(default)]
     pub without_quorum: Vec<String>,
@@ -63,17 +69,35 @@ impl Description {
     /// Describes a backup whose state is captured now.
     pub(super) fn new(kind: BackupKind, env: &Env) -> Self {
         let taken_at = humantime::format_rfc3339_seconds(env.clock.wall()).to_string();
-        Self { taken_at, kind, app_version: None, without_quorum: Vec::new() }
+        Self {
+            taken_at,
+            kind,
+            app_version: None,
+            protocol_version: None,
+            without_quorum: Vec::new(),
+        }
     }
 
-    /// Adds the version of the backup of a group in `dir`, and stores the result there.
-    pub(super) fn store(mut self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    /// Adds the versions of the group whose backup is in `dir`.
+    pub(super) fn add_versions(&mut self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let library_state = dir.join(LIBRARY_STATE_FILE);
-        if disk.exists(&library_state)? {
-            let bytes = disk.read_file(&library_state, MAX_LIBRARY_STATE_BYTES);
-            let version = app_version_in(&bytes.map_err(io::Error::other)?);
-            self.app_version = self.app_version.max(version);
+        if !disk.exists(&library_state)? {
+            return Ok(());
         }
+        let mut start = [0; VERSIONS_BYTES];
+        let len = disk.open_read_only(&library_state)?.read_at(0, &mut start)?;
+        let Some(versions) = versions_in(&start[..len]) else { return Ok(()) };
+        self.app_version = self.app_version.max(Some(versions.app_version));
+        // The other kinds have log entries after that state, which may raise the version.
+        if self.kind == BackupKind::OneInstant {
+            let version = versions.protocol_version.max(FIRST_PROTOCOL_VERSION);
+            self.protocol_version = self.protocol_version.max(Some(version));
+        }
+        Ok(())
+    }
+
+    /// Stores this in `dir`, the backup of a group.
+    pub(super) fn store(self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let json = serde_json::to_vec_pretty(&self)?;
         disk.replace_file(&dir.join(MANIFEST), &json).map_err(io::Error::other)
     }
@@ -91,10 +115,10 @@ impl fmt::Display for Description {
             BackupKind::Stopped => write!(f, "taken at {time}, from stopped processes")?,
             BackupKind::Unknown => f.write_str("taken at an unknown time")?,
         }
-        match self.app_version {
-            Some(version) => write!(f, ", with app version {version}"),
-            None => Ok(()),
+        if let Some(version) = self.app_version {
+            write!(f, ", with app version {version}")?;
         }
+        self.protocol_version.map_or(Ok(()), |version| write!(f, " and protocol version {version}"))
     }
 }
 

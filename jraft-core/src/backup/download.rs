@@ -133,6 +133,19 @@ impl Target {
         self.download_boxed(parts, &|| Box::pin(find_sources())).await
     }
 
+    async fn add_versions(
+        &self,
+        mut description: Description,
+        parts: &[Part],
+    ) -> Result<Description, BackupError> {
+        let dirs: Vec<_> = parts.iter().map(|part| self.dir_of(part)).collect();
+        self.run_step(move |disk, _| {
+            dirs.iter().try_for_each(|dir| description.add_versions(disk, dir))?;
+            Ok(description)
+        })
+        .await
+    }
+
     #[inline(never)]
     fn download_boxed<'a>(
         &'a self,
@@ -154,7 +167,10 @@ impl Target {
                 };
                 attempt.close().await;
                 let error = match result {
-                    Ok(tables) => return Ok(Downloaded { tables, description }),
+                    Ok(tables) => {
+                        let description = self.add_versions(description, parts).await?;
+                        return Ok(Downloaded { tables, description });
+                    }
                     // Deleting the files would hang too. The next backup does that.
                     Err(BackupError::Local(error)) if error.kind() == io::ErrorKind::TimedOut => {
                         return Err(error.into());

@@ -379,6 +379,7 @@ impl Target {
                 replica.write_log(&mut writer, &on_bytes)?;
             }
             if is_whole_backup {
+                description.add_versions(disk, dir)?;
                 description.store(disk, dir)?;
             }
             writer.finish(replica.last, name)

@@ -123,11 +123,12 @@ impl Target {
     }
 
     pub(super) fn writer(&self, part: &Part) -> BackupWriter {
-        let dir = part
-            .subdir
-            .as_ref()
-            .map_or_else(|| self.staging_dir.clone(), |name| self.staging_dir.join(name));
-        BackupWriter::new(self.runtime.disk(), dir)
+        BackupWriter::new(self.runtime.disk(), self.dir_of(part))
+    }
+
+    pub(super) fn dir_of(&self, part: &Part) -> PathBuf {
+        let subdir = part.subdir.as_ref();
+        subdir.map_or_else(|| self.staging_dir.clone(), |name| self.staging_dir.join(name))
     }
 
     /// Like [`Self::run`], for work that takes moments. Fails with `TimedOut` if the volume hangs.

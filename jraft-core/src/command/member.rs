@@ -23,7 +23,7 @@ use crate::node::{AppStatus, Node};
 use crate::service::VersionLimit;
 use crate::state_machine::{GroupTime, SaveSnapshot};
 use crate::sync::Mutex;
-use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Returns what an encoded command requires, or an error if it cannot be decoded.
 type RequirementsFn = Box<dyn Fn(&[u8]) -> Result<Requirements, String> + Send + Sync>;
@@ -55,8 +55,6 @@ pub(crate) struct ForwardingState {
     version_limit: Option<VersionLimit>,
     /// See `RaftGroupBuilder::pause_timers`.
     pub(super) are_timers_paused: bool,
-    /// The highest protocol version that a version entry in the applied log records, or 0.
-    recorded_protocol_version: AtomicU32,
     /// See [`Self::awaits_first_migration`].
     awaits_first_migration: AtomicBool,
     pub(super) hashes: Arc<LocalHashes>,
@@ -86,7 +84,6 @@ impl ForwardingState {
             app_info,
             version_limit,
             are_timers_paused,
-            recorded_protocol_version: AtomicU32::new(0),
             hashes: Arc::default(),
             node: Mutex::new(None),
             request_counter: AtomicU64::new(0),
@@ -124,7 +121,7 @@ impl ForwardingState {
 
     /// Returns the versions that all members run, according to the applied log.
     pub(super) fn recorded_versions(&self) -> SupportedVersions {
-        let protocol_version = self.recorded_protocol_version.load(Ordering::Relaxed);
+        let protocol_version = self.app_info.status.protocol_version();
         SupportedVersions { protocol_version, app_version: self.recorded_app_version() }
     }
 
@@ -137,7 +134,7 @@ impl ForwardingState {
     /// Publishes the versions that the applied log records. The protocol version never decreases.
     pub(super) fn record_versions(&self, versions: SupportedVersions) {
         self.app_info.status.set_active_version(versions.app_version);
-        self.recorded_protocol_version.fetch_max(versions.protocol_version, Ordering::Relaxed);
+        self.app_info.status.raise_protocol_version(versions.protocol_version);
         let recorded = self.recorded_versions();
         if recorded.app_version > 0 && recorded.protocol_version > 0 {
             self.awaits_first_migration.store(false, Ordering::Release);

@@ -55,10 +55,11 @@ pub(crate) fn app_version_of(snapshot: &SnapshotReader) -> Result<u32, ApplyErro
     Ok(load(snapshot, crate::state_machine::LIBRARY_STATE_FILE)?.versions.app_version)
 }
 
-/// Returns the application version in the contents of the file, if this build can read them.
+/// Returns the versions at the start of the file, if this build can read its format.
 #[cfg(feature = "wal")]
-pub(crate) fn app_version_in(bytes: &[u8]) -> Option<u32> {
-    Some(decode(bytes).ok()?.versions.app_version)
+pub(crate) fn versions_in(mut start: &[u8]) -> Option<SupportedVersions> {
+    FORMAT.check(start.try_get_u8().ok()?).ok()?;
+    Some(decode_time_and_versions(&mut start)?.1)
 }
 
 pub(super) fn load(snapshot: &SnapshotReader, file: &str) -> Result<Metadata, ApplyError> {
@@ -79,11 +80,15 @@ fn decode(mut bytes: &[u8]) -> Result<Metadata, ApplyError> {
     Ok(decode_fields(bytes).ok_or("the file is corrupt")?)
 }
 
-fn decode_fields(mut bytes: &[u8]) -> Option<Metadata> {
+fn decode_time_and_versions(bytes: &mut &[u8]) -> Option<(GroupTime, SupportedVersions)> {
     let time = GroupTime(bytes.try_get_u64().ok()?);
     let app_version = bytes.try_get_u32().ok()?;
     let protocol_version = bytes.try_get_u32().ok()?;
-    let versions = SupportedVersions { app_version, protocol_version };
+    Some((time, SupportedVersions { app_version, protocol_version }))
+}
+
+fn decode_fields(mut bytes: &[u8]) -> Option<Metadata> {
+    let (time, versions) = decode_time_and_versions(&mut bytes)?;
     let sessions = SessionTable::decode(&mut bytes)?;
     let dedup = DedupTable::decode(bytes, time)?;
     Some(Metadata { time, versions, dedup, sessions })

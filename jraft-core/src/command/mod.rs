@@ -90,7 +90,7 @@ pub use self::interceptor::{ClientInterceptor, ProposalCallback};
 pub(crate) use self::load_limit::LoadLimit;
 pub(crate) use self::member::AppInfo;
 #[cfg(feature = "wal")]
-pub(crate) use self::metadata::{app_version_in, app_version_of, initial_library_state};
+pub(crate) use self::metadata::{app_version_of, initial_library_state, versions_in};
 pub(crate) use self::proposal::ReplyFuture;
 #[cfg(feature = "sim")]
 pub use self::raw::RawProposal;

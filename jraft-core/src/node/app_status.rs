@@ -32,6 +32,8 @@ pub(crate) struct AppStatus {
     /// The application version that all members run, according to the applied log. An `App` starts
     /// at 1. A `StoredApp` starts at 0, because its first schema is in the log too.
     active_version: AtomicU32,
+    /// The protocol version that the applied log records.
+    protocol_version: AtomicU32,
     has_version_limit: AtomicBool,
     failures: Mutex<BTreeMap<AppPart, String>>,
     database_engine: OnceLock<String>,
@@ -47,6 +49,14 @@ impl AppStatus {
 
     pub(crate) fn set_active_version(&self, version: u32) {
         self.active_version.store(version, Ordering::Relaxed);
+    }
+
+    pub(crate) fn protocol_version(&self) -> u32 {
+        self.protocol_version.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn raise_protocol_version(&self, version: u32) {
+        self.protocol_version.fetch_max(version, Ordering::Relaxed);
     }
 
     pub(crate) fn set_has_version_limit(&self, has_limit: bool) {
@@ -101,6 +111,7 @@ impl AppStatus {
         now: MonoTime,
     ) {
         report.active_app_version = self.active_version();
+        report.active_protocol_version = self.protocol_version();
         report.has_version_limit = self.has_version_limit.load(Ordering::Relaxed);
         report.is_migrating = matches!(running_call, Some((FsmMethod::Migrate, _)));
         report.app_failures.extend(self.failures.lock().values().cloned());

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use jraft_core::RaftGroupService;
+use jraft_core::backup::{Description, describe};
 use jraft_core::internal::PROTOCOL_VERSION;
 use jraft_db::sqlite::rusqlite::{Connection, OpenFlags};
 use jraft_test_support::files::copy_dir;
@@ -21,6 +22,15 @@ fn protocol_version_in(backup: &Path) -> u32 {
     u32::from_be_bytes(fs::read(backup.join("jraft.app")).unwrap()[13..17].try_into().unwrap())
 }
 
+fn description_of(case: &Case, backup: &Path) -> Description {
+    case.world.block_on(async {
+        match case.deployment.groups() {
+            [] => case.admin().verify_backup(backup).await.unwrap().description,
+            [group, ..] => describe(&case.runtime(), backup.join(group)).await.unwrap().unwrap(),
+        }
+    })
+}
+
 #[test]
 fn protocol_version_rises_only_once_all_members_run() {
     for (deployment, part) in [
@@ -32,7 +42,9 @@ fn protocol_version_rises_only_once_all_members_run() {
         for (members, expected) in [(&[0, 1][..], 1), (&[2], PROTOCOL_VERSION)] {
             case.start(members).unwrap();
             case.world.wait(UPGRADE_TIME);
-            assert_eq!(protocol_version_in(&case.back_up().path().join(part)), expected, "{part}");
+            let backup = case.back_up();
+            assert_eq!(protocol_version_in(&backup.path().join(part)), expected, "{part}");
+            assert_eq!(description_of(&case, backup.path()).protocol_version, Some(expected));
         }
     }
 }

@@ -8,8 +8,10 @@ use jraft_core::backup;
 use jraft_core::snapshot::{FileChecksum, TABLE_NAME, encode_table};
 use jraft_db::sqlite::rusqlite::Connection;
 use jraft_tests::sources;
+use serde_json::Value;
 
 use super::case::{Case, Cases};
+use super::read_json;
 use super::subject::deployment::Deployment;
 
 fn case(deployment: Deployment, name: &str) -> Case {
@@ -148,6 +150,17 @@ fn export_in_backup() {
         );
         assert_refused(case, "backup", format);
     }
+}
+
+#[test]
+fn cluster_is_not_created_from_backup_of_newer_protocol() {
+    let mut cluster = case(Deployment::AppCluster, "backup");
+    let path = cluster.path("backup/manifest.json");
+    let mut manifest: Value = read_json(&path);
+    manifest["protocol_version"] = 99.into();
+    fs::write(path, manifest.to_string()).unwrap();
+    let error = cluster.start(&[0, 1, 2]).unwrap_err().to_string();
+    assert!(error.starts_with("the backup uses protocol version 99 of jraft, but"), "{error}");
 }
 
 #[test]

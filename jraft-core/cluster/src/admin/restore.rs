@@ -57,7 +57,7 @@ impl Admin {
     /// Fails without a change if the backup is incomplete or corrupt. Returns
     /// [`Error::InvalidInput`], also without a change, in these cases:
     ///
-    /// - The backup has a newer application version than a machine.
+    /// - The backup has a newer application version or protocol version than a machine.
     /// - The number of shards is not a multiple of that of the backup, or it is greater and the
     ///   application does not implement [`prune`](crate::Sharded::prune).
     /// - The cluster exists, and all its shards have data, or `options` contradict it.
@@ -248,7 +248,7 @@ impl Admin {
                 placement.restoring = Some(backup.id);
                 placement.first_cluster_id = backup.first_cluster_id;
                 check_target(&placement, backup)?;
-                self.check_can_prune(&placement, backup)?;
+                self.check_machines(&placement, backup)?;
                 placement.app_versions.active = backup.app_version();
                 self.place(&mut placement, &[Group::Placement], Source::Empty)?;
                 let version = placement.version;
@@ -259,21 +259,27 @@ impl Admin {
                 let placement = self.directory.current()?;
                 check_target(&placement, backup)?;
                 check_options(&placement, options)?;
-                self.check_can_prune(&placement, backup)?;
+                self.check_machines(&placement, backup)?;
             }
             Err(error) => return Err(error),
         }
         self.directory.current()
     }
 
-    /// Fails if the shards of `backup` must be pruned, and a machine that is up cannot do that.
-    fn check_can_prune(&self, cluster: &Placement, backup: &Manifest) -> Result<()> {
-        if cluster.shards.len() == backup.shard_count {
-            return Ok(());
-        }
+    /// Fails if a machine that is up cannot load `backup`, or cannot prune its shards as needed.
+    fn check_machines(&self, cluster: &Placement, backup: &Manifest) -> Result<()> {
+        let protocol_version = backup.description.protocol_version.unwrap_or_default();
         for report in cluster.machines.keys().flat_map(|machine| self.directory.report(machine)) {
             ensure!(
-                report.can_prune,
+                protocol_version <= report.protocol_version,
+                InvalidInput,
+                "the backup uses protocol version {protocol_version} of jraft, but {} supports \
+                 only version {}: upgrade all machines first, or restore an earlier backup",
+                report.address,
+                report.protocol_version
+            );
+            ensure!(
+                report.can_prune || cluster.shards.len() == backup.shard_count,
                 InvalidInput,
                 "cannot raise the number of shards from {} to {}: the application on {} does not \
                  implement `Sharded::prune`",

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::peer_reports::versions::PROTOCOL_VERSION;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, HistoryId, LogIndex, PeerId};
 
@@ -31,6 +32,8 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         app_version: 0,
         common_app_version: 0,
         active_app_version: 0,
+        protocol_version: PROTOCOL_VERSION,
+        active_protocol_version: 0,
         has_version_limit: false,
         is_migrating: false,
         are_commands_blocked: false,

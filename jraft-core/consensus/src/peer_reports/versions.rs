@@ -36,6 +36,11 @@ pub const PROTOCOL_VERSION: u32 = 2;
 /// The version that every build of this library supports.
 pub const FIRST_PROTOCOL_VERSION: u32 = 1;
 
+/// Returns the version of a build whose report does not state one. This is a default for serde.
+pub const fn first_protocol_version() -> u32 {
+    FIRST_PROTOCOL_VERSION
+}
+
 /// The minimum of the versions that the members support. The leader computes it from heartbeat
 /// responses, and followers learn it from the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]

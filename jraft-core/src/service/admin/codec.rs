@@ -27,8 +27,9 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
             "admin message too large: {len} bytes (limit {MAX_BODY_BYTES})"
         )));
     }
-    rmp_serde::from_slice(body)
-        .map_err(|error| invalid(format!("malformed admin message: {error}")))
+    rmp_serde::from_slice(body).map_err(|error| {
+        invalid(format!("malformed admin message, perhaps from another build of jraft: {error}"))
+    })
 }
 
 #[cfg(all(test, not(feature = "shuttle")))]

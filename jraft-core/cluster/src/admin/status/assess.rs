@@ -1,13 +1,14 @@
 //! Collects the reports of all machines, and assembles the status from them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::PeerId;
 use jraft_core::env::BoxFuture;
 use jraft_core::internal::health::GroupHealth;
 use jraft_core::members::Endpoint;
-use jraft_core::status::{NodeReport, ProblemKind, Verdict};
+use jraft_core::status::{NodeReport, ProblemKind, ProtocolState, Verdict};
 
 use super::findings;
 use super::model::{ClusterStatus, GroupStatus, MachineStatus};
@@ -222,6 +223,8 @@ impl ClusterStatus {
         } else {
             describe_migration(&self.groups, active)
         };
+        let has_leaders = self.groups.iter().all(|group| group.leader.is_some());
+        self.protocol_versions = protocol_versions(survey).filter(|_| has_leaders);
     }
 
     /// Returns whether a shard is migrating, or will do so within moments.
@@ -235,6 +238,14 @@ impl ClusterStatus {
             replica.is_migrating || (are_machines_upgraded && is_behind && can_migrate)
         })
     }
+}
+
+/// Even a machine without a replica keeps the groups from raising their protocol version.
+fn protocol_versions(survey: &Survey) -> Option<ProtocolState> {
+    let version_in = |report: &Result<Arc<Report>>| Some(report.as_ref().ok()?.protocol_version);
+    let machines = survey.machines.iter().map(|(address, report)| (address, version_in(report)));
+    let replicas = survey.inventory.groups.values().flat_map(|group| group.nodes.values());
+    ProtocolState::new(replicas, &machines.collect::<Vec<_>>())
 }
 
 /// Explains why a rollback from the version `newest` is possible.

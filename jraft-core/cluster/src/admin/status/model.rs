@@ -6,7 +6,7 @@ use std::time::Duration;
 use jraft_core::GroupId;
 use jraft_core::internal::health::{TransferTable, format_seconds};
 use jraft_core::members::Endpoint;
-use jraft_core::status::{ProblemKind, TransferReport, Verdict};
+use jraft_core::status::{ProblemKind, ProtocolState, TransferReport, Verdict};
 use serde::Serialize;
 
 use super::problem::Problem;
@@ -33,6 +33,9 @@ pub struct ClusterStatus {
     pub can_roll_back: bool,
     /// Explains `can_roll_back`, and names the machines for which an upgrade waits.
     pub rollback: String,
+    /// How far an upgrade of jraft itself has come. `None` while some shard has no leader, and if
+    /// all machines have protocol version 1.
+    pub protocol_versions: Option<ProtocolState>,
     /// Whether no replica is moving, or needs to move and has room to.
     pub is_balanced: bool,
     /// Each cause once, the most severe first. Empty if the cluster is healthy.
@@ -158,6 +161,8 @@ impl ClusterStatus {
                 self.active_app_version, self.rollback
             ));
         }
+        let upgrade = self.protocol_versions.iter().filter(|versions| versions.is_relevant());
+        lines.extend(upgrade.map(ToString::to_string));
         lines
     }
 
