@@ -263,6 +263,33 @@ fn stopped_old_member_blocks_version_until_removed() {
     });
 }
 
+/// The leader still counts the member as reachable, and has its report of the new version.
+#[test]
+fn member_that_has_just_stopped_can_roll_back_during_last_restart() {
+    in_virtual_time(async {
+        let mut host = TestHost::new();
+        host.options.election_timeout_ms = 5000;
+        let [a, b] = [start_new(&host, 0).await, start_new(&host, 1).await];
+        let c = host.builder(2).start_app(OldApp::default()).await.unwrap();
+        transfer_leadership_to(a.node(), &[a.node(), b.node(), c.node()]).await;
+        sleep_ms(20_000).await;
+
+        b.shutdown().await.unwrap();
+        c.shutdown().await.unwrap();
+        let _c = start_new(&host, 2).await;
+        sleep_ms(3000).await;
+        assert!(a.node().is_leader());
+        assert_eq!(a.handle().common_version(), 1);
+
+        let b = host.builder(1).start_app(OldApp::default()).await.unwrap();
+        for total in 1..=50 {
+            assert_eq!(b.handle().propose(OldCommand::Add(1)).await.unwrap(), total);
+            sleep_ms(50).await;
+        }
+        assert_eq!(a.handle().common_version(), 1);
+    });
+}
+
 #[test]
 fn stopped_upgraded_member_blocks_version_increase() {
     in_virtual_time(async {

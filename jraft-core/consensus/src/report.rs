@@ -433,6 +433,9 @@ pub struct PeerReport {
     pub last_contact_ms: u64,
     /// Whether the member has responded within the election timeout.
     pub reachable: bool,
+    /// Time since the leader asked for the member's latest report, which has its versions. `None`
+    /// if there is none since the election, or since a connection was lost.
+    pub report_age_ms: Option<u64>,
     /// The minimum recent heartbeat round-trip time.
     pub round_trip_us: Option<u64>,
     /// The size of the entries in flight.

@@ -16,8 +16,8 @@
 
 use std::time::Duration;
 
-use jraft_consensus::Rejection;
 use jraft_consensus::peer_reports::versions::{FIRST_PROTOCOL_VERSION, PROTOCOL_VERSION};
+use jraft_consensus::{PeerReport, Rejection};
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::SupportedVersions;
 use jraft_spi::{RaftError, Status, Term};
@@ -161,7 +161,7 @@ pub(super) fn needs_migration(recorded: SupportedVersions, next: SupportedVersio
 
 /// Returns the highest application version that `leader` may record, or 0 while a member is down.
 pub(super) fn confirmed_app_version(leader: &Member) -> u32 {
-    if !all_members_respond(leader) {
+    if !have_members_reported_within(leader, Duration::MAX) {
         return 0;
     }
     leader.node.inner().common_app_version().min(leader.forwarding.version_limit().app_version)
@@ -169,6 +169,17 @@ pub(super) fn confirmed_app_version(leader: &Member) -> u32 {
 
 fn all_members_respond(leader: &Member) -> bool {
     leader.node.report().peers.values().all(|peer| peer.reachable)
+}
+
+/// Returns whether each member responds, and has reported its versions within `time`.
+///
+/// An older report may be that of a process which has since stopped for a rollback. Its successor
+/// acknowledges entries before it gets a heartbeat, so other responses say nothing about its binary.
+fn have_members_reported_within(leader: &Member, time: Duration) -> bool {
+    let is_recent = |age_ms| u128::from(age_ms) < time.as_millis();
+    let has_reported =
+        |peer: &PeerReport| peer.reachable && peer.report_age_ms.is_some_and(is_recent);
+    leader.node.report().peers.values().all(has_reported)
 }
 
 /// How often the leader checks whether all members are upgraded.
@@ -188,8 +199,13 @@ pub(super) fn spawn_version_recorder(leader: Member, term: Term, delay_timeouts:
     let env = leader.node.inner().env.clone();
     let goal =
         SupportedVersions::from_numbers(PROTOCOL_VERSION, leader.forwarding.app_info.version);
-    let mut recorder =
-        VersionRecorder { leader, started_at: env.clock.now(), delay_timeouts, goal };
+    let mut recorder = VersionRecorder {
+        leader,
+        started_at: env.clock.now(),
+        delay_timeouts,
+        goal,
+        candidate: None,
+    };
     env.clone().spawn_on_loop("version recorder", async move {
         while recorder.has_work() {
             let status = recorder.leader.node.status();
@@ -211,6 +227,8 @@ struct VersionRecorder {
     /// The versions of this binary, or the recorded ones after a migration has failed. A migration
     /// pauses all commands, so it is not repeated before the next leader starts.
     goal: SupportedVersions,
+    /// The higher versions that all members seem to support, and since when.
+    candidate: Option<(SupportedVersions, MonoTime)>,
 }
 
 impl VersionRecorder {
@@ -221,13 +239,10 @@ impl VersionRecorder {
 
     /// Appends an entry with higher versions if there are any, and waits until it is applied.
     async fn record(&mut self) {
+        let recorded = self.leader.forwarding.recorded_versions();
+        let Some(versions) = self.confirmed_versions(recorded) else { return };
         let Member { node, forwarding } = &self.leader;
-        let recorded = forwarding.recorded_versions();
-        let versions = self.versions_to_record(recorded);
         let Some(time) = node.inner().group_time() else { return };
-        if versions == recorded {
-            return;
-        }
         let time = forwarding.entry_time(time);
         if !node.submit(envelope::raise_version(versions, time).into()).await.is_committed() {
             return;
@@ -249,10 +264,30 @@ impl VersionRecorder {
         }
     }
 
-    /// Returns the versions to record now. They exceed `recorded` only if all members are
-    /// responding, because a member that is down may be in the middle of a rollback to the old
-    /// binary. A new group has nothing to roll back to.
-    fn versions_to_record(&self, recorded: SupportedVersions) -> SupportedVersions {
+    /// Returns the versions to record now, if they exceed `recorded`.
+    ///
+    /// Each member must confirm them after the last one was upgraded, because it may have begun a
+    /// rollback to the old binary since its last report. A new group has nothing to roll back to.
+    fn confirmed_versions(&mut self, recorded: SupportedVersions) -> Option<SupportedVersions> {
+        let versions = self.supported_versions(recorded);
+        let earlier = self.candidate.take().filter(|(earlier, _)| *earlier == versions);
+        if versions == recorded {
+            return None;
+        }
+        if self.leader.forwarding.awaits_first_migration() {
+            return Some(versions);
+        }
+
+        let now = self.leader.node.inner().env.clock.now();
+        let (_, since) = *self.candidate.insert(earlier.unwrap_or((versions, now)));
+        // One of those reports may have lowered the versions just now.
+        let is_confirmed = have_members_reported_within(&self.leader, now.since(since))
+            && self.supported_versions(recorded) == versions;
+        (is_confirmed && !self.is_leader_too_new()).then_some(versions)
+    }
+
+    /// Returns the versions that the latest reports of the members allow.
+    fn supported_versions(&self, recorded: SupportedVersions) -> SupportedVersions {
         let node = self.leader.node.inner();
         let is_new = self.leader.forwarding.awaits_first_migration();
         let common = if is_new { self.first_app_version() } else { node.common_app_version() };
@@ -272,10 +307,7 @@ impl VersionRecorder {
             supported.protocol_version = supported.protocol_version.max(FIRST_PROTOCOL_VERSION);
             return if common > 0 { supported } else { recorded };
         }
-
-        let can_record =
-            supported != recorded && all_members_respond(&self.leader) && !self.is_leader_too_new();
-        if can_record { supported } else { recorded }
+        supported
     }
 
     fn is_leader_too_new(&self) -> bool {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use jraft_cluster::{BoxError, ClusterClient, Shard};
 use jraft_core::client::{Client, GroupClient};
-use jraft_core::rpc::UserMessage;
-use jraft_core::{RequestId, Runtime};
+use jraft_core::rpc::{RpcError, UserMessage};
+use jraft_core::{RaftError, RequestId, Runtime};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -85,6 +85,8 @@ async fn call_raw<T: DeserializeOwned>(
         let request = UserMessage::new(raw_request_name(group), body.clone());
         match runtime.user_client().invoke(&peer.parse()?, request, RAW_TIMEOUT).await {
             Err(error) if error.is_not_sent() => {}
+            // A member adds its handler after its port has opened.
+            Err(RpcError::Remote(status)) if status.is(RaftError::ENOENT) => {}
             response => {
                 if let Some(value) = serde_json::from_slice(&response?.body)? {
                     return Ok(value);

@@ -187,6 +187,7 @@ fn peer_report(
         lag: replicator.position().map(|position| last.0.saturating_sub(position.0)),
         last_contact_ms: elapsed_ms(now, replicator.contact.last_response()),
         reachable: replicator.contact.has_responded_within(timing.election_timeout, now),
+        report_age_ms: replicator.contact.reported_at().map(|at| elapsed_ms(now, at)),
         problem: replicator.problem(timing, now).map(str::to_owned),
         ready: replicator.is_ready,
         unfit_to_lead: None,

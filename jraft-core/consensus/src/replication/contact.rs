@@ -30,6 +30,9 @@ pub(crate) struct Contact {
     /// Whether the peer is known to honor leases. SOFAJRaft members do not. They are recognized by
     /// their responses, which carry no incarnation.
     supports_leases: bool,
+    /// The send time of the latest heartbeat that the peer responded to, with its report. `None`
+    /// after a lost connection, because the next response may be from another process.
+    reported_at: Option<MonoTime>,
     /// The send time of the latest request.
     last_sent: Option<MonoTime>,
     /// Whether no request has failed since the last response.
@@ -53,6 +56,7 @@ impl Contact {
             leadership_confirmed_at: None,
             lease_confirmed_at: None,
             supports_leases: false,
+            reported_at: None,
             last_sent: None,
             reachable: true,
             last_error: None,
@@ -150,6 +154,18 @@ impl Contact {
     pub(crate) fn on_failure(&mut self, error: Option<&RpcError>) {
         self.reachable = false;
         self.last_error = error.cloned();
+        if error.is_some_and(|error| !matches!(error, RpcError::Remote(_))) {
+            self.reported_at = None;
+        }
+    }
+
+    /// Records the response to a heartbeat that was sent at `sent_at`.
+    pub(crate) fn on_report(&mut self, sent_at: MonoTime) {
+        self.reported_at = self.reported_at.max(Some(sent_at));
+    }
+
+    pub(crate) const fn reported_at(&self) -> Option<MonoTime> {
+        self.reported_at
     }
 
     /// Records that the peer has persisted entries or a snapshot.

@@ -226,6 +226,9 @@ impl Sender {
         step: &mut Step,
     ) {
         replicator.on_response(step);
+        if matches!(sent.kind, RequestKind::Heartbeat { .. }) {
+            replicator.contact.on_report(sent.at);
+        }
         if replicator.is_awaiting_readmission() {
             return;
         }
