@@ -8,7 +8,6 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::protocol_state::ProtocolState;
 use jraft_consensus::health::report::spare_voters;
 use jraft_consensus::{Check, NodeMetrics, NodeReport, PeerReport, TransferReport};
 use jraft_spi::metrics::HistogramSnapshot;
@@ -19,6 +18,7 @@ use super::group_problems::Subject;
 use super::inventory::NodeReportExt;
 use super::inventory::{Group, Inventory, Listing, SPLIT_BRAIN_ADVICE, are_in_different_groups};
 use super::problem::{Problem, ProblemKind, Verdict, format_duration};
+use super::protocol_state::ProtocolState;
 use super::transfer_table::TransferTable;
 use super::upgrade_state::UpgradeState;
 

@@ -5,7 +5,6 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::protocol_state::ProtocolState;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Endpoint, GroupId};
 use serde::Serialize;
@@ -13,6 +12,7 @@ use serde::Serialize;
 use super::group_health::{GroupHealth, Membership, describe_tolerance};
 use super::inventory::Inventory;
 use super::problem::{Problem, Verdict};
+use super::protocol_state::ProtocolState;
 use super::upgrade_state::UpgradeState;
 
 #[derive(Clone, Debug, Serialize)]

@@ -39,7 +39,7 @@ pub(crate) mod health {
     pub use super::problem::{
         DISK_STALL_LIMIT, Problem, format_bytes, format_duration, format_seconds,
     };
-    pub use super::protocol_state::ProtocolState;
+    pub use super::protocol_state::{ProtocolState, protocol_state};
     pub use super::records::ClusterRecords;
     pub use super::transfer_table::{TransferRow, TransferTable};
     pub use super::upgrade_state::UpgradeState;

@@ -22,25 +22,24 @@ pub struct ProtocolState {
     pub behind: BTreeSet<Endpoint>,
 }
 
-impl ProtocolState {
-    /// Combines the `replicas` that have responded with the protocol version of each process, which
-    /// is `None` if that is down. Returns `None` if no replica knows the active version.
-    #[doc(hidden)]
-    pub fn new<'a>(
-        replicas: impl IntoIterator<Item = &'a NodeReport>,
-        processes: &[(&Endpoint, Option<u32>)],
-    ) -> Option<Self> {
-        let recorded = replicas.into_iter().map(|replica| replica.active_protocol_version);
-        let active = recorded.max().filter(|version| *version > 0)?;
-        let newest = processes.iter().filter_map(|(_, version)| *version).fold(active, u32::max);
-        let behind = processes.iter().filter(|(_, version)| version.unwrap_or(active) < newest);
-        Some(Self {
-            active,
-            newest,
-            behind: behind.map(|(process, _)| (*process).clone()).collect(),
-        })
-    }
+/// Combines the `replicas` that have responded with the protocol version of each process, which
+/// is `None` if that is down. Returns `None` if no replica knows the active version.
+pub fn protocol_state<'a>(
+    replicas: impl IntoIterator<Item = &'a NodeReport>,
+    processes: &[(&Endpoint, Option<u32>)],
+) -> Option<ProtocolState> {
+    let recorded = replicas.into_iter().map(|replica| replica.active_protocol_version);
+    let active = recorded.max().filter(|version| *version > 0)?;
+    let newest = processes.iter().filter_map(|(_, version)| *version).fold(active, u32::max);
+    let behind = processes.iter().filter(|(_, version)| version.unwrap_or(active) < newest);
+    Some(ProtocolState {
+        active,
+        newest,
+        behind: behind.map(|(process, _)| (*process).clone()).collect(),
+    })
+}
 
+impl ProtocolState {
     /// Returns `None` unless `has_leaders`, because the members may not have applied their logs.
     pub(super) fn of<'a>(
         groups: impl IntoIterator<Item = &'a Group> + Clone,
@@ -53,7 +52,7 @@ impl ProtocolState {
             processes.extend(members.map(|member| (member.endpoint(), version_of(member))));
         }
         let replicas = groups.into_iter().flat_map(|group| group.nodes.values());
-        Self::new(replicas, &processes).filter(|_| has_leaders)
+        protocol_state(replicas, &processes).filter(|_| has_leaders)
     }
 
     /// Returns whether some process is [behind](Self::behind). Otherwise a status for people omits

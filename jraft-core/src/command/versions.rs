@@ -174,7 +174,8 @@ fn all_members_respond(leader: &Member) -> bool {
 /// Returns whether each member responds, and has reported its versions within `time`.
 ///
 /// An older report may be that of a process which has since stopped for a rollback. Its successor
-/// acknowledges entries before it gets a heartbeat, so other responses say nothing about its binary.
+/// acknowledges entries before it gets a heartbeat, so other responses say nothing about its
+/// binary.
 fn have_members_reported_within(leader: &Member, time: Duration) -> bool {
     let is_recent = |age_ms| u128::from(age_ms) < time.as_millis();
     let has_reported =

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::peer_reports::versions::PROTOCOL_VERSION;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, HistoryId, LogIndex, PeerId};
 
 use crate::node_state::NodeState;
 use crate::node_status::NodeStatus;
+use crate::peer_reports::versions::PROTOCOL_VERSION;
 use crate::replication::replicator::Replicator;
 use crate::report::{Check, NodeMetrics, NodeReport, PeerReport, ReplicationState};
 use crate::setup::Timing;

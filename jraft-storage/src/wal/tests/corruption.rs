@@ -256,7 +256,7 @@ fn rejects_unknown_file_and_newer_segment() {
         let checksum = crc32(0, &bytes[..60]);
         bytes[60..64].copy_from_slice(&checksum.to_le_bytes());
     });
-    assert!(open(&disk).err().unwrap().to_string().contains("format version 9"));
+    assert!(open(&disk).err().unwrap().to_string().contains("data directory has format 9"));
 }
 
 /// The log directory may be the root of a dedicated file system, which contains `lost+found`.

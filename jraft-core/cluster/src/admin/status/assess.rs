@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jraft_core::PeerId;
 use jraft_core::env::BoxFuture;
-use jraft_core::internal::health::GroupHealth;
+use jraft_core::internal::health::{GroupHealth, protocol_state};
 use jraft_core::members::Endpoint;
 use jraft_core::status::{NodeReport, ProblemKind, ProtocolState, Verdict};
 
@@ -245,7 +245,7 @@ fn protocol_versions(survey: &Survey) -> Option<ProtocolState> {
     let version_in = |report: &Result<Arc<Report>>| Some(report.as_ref().ok()?.protocol_version);
     let machines = survey.machines.iter().map(|(address, report)| (address, version_in(report)));
     let replicas = survey.inventory.groups.values().flat_map(|group| group.nodes.values());
-    ProtocolState::new(replicas, &machines.collect::<Vec<_>>())
+    protocol_state(replicas, &machines.collect::<Vec<_>>())
 }
 
 /// Explains why a rollback from the version `newest` is possible.
