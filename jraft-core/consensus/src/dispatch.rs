@@ -90,7 +90,7 @@ impl NodeState {
 
             Event::Halted(halted) => self.on_halted(halted, step),
             Event::Applied(applied_hash) => self.health.applied_hashes.add(applied_hash),
-            Event::StuckCall(method, elapsed) => self.on_stuck_call(method, elapsed, step),
+            Event::StuckCall(call) => self.on_stuck_call(call, step),
             Event::CallReturned => self.health.fsm.on_call_returned(),
             Event::LowSpace(user, is_low) => self.on_low_space(user, is_low, step),
             Event::StateDiverged(index) => self.health.state_diverged_at = index,

@@ -20,7 +20,7 @@ use super::effect::{
     SnapshotResponder, TimerKind,
 };
 use super::election::handover::fitness::RoundTrips;
-use super::health::FsmMethod;
+use super::health::SlowCall;
 use super::ids::{JobId, Version, WriteId};
 use super::log::LogShare;
 use super::membership::join::JoinProgress;
@@ -128,9 +128,8 @@ pub enum Event {
     /// The state machine worker reports a running hash of the applied entries. The leader compares
     /// the members' hashes to detect diverging logs.
     Applied(AppliedHash),
-    /// The watchdog reports that this state machine method has been running for the given
-    /// duration, which is at least [`SLOW_CALL_THRESHOLD`](crate::health::SLOW_CALL_THRESHOLD).
-    StuckCall(FsmMethod, Duration),
+    /// The watchdog reports a state machine call that is still running.
+    StuckCall(SlowCall),
     /// The call that `StuckCall` reported has returned.
     CallReturned,
     /// Whether the log or the database is almost out of disk space.

@@ -40,6 +40,10 @@ impl<const V: u32> StoredApp for Prices<V> {
             let flags = FunctionFlags::SQLITE_DETERMINISTIC;
             db.create_scalar_function("bucket", 1, flags, move |call| {
                 Ok(call.get::<i64>(0)? / divisor)
+            })?;
+            db.create_scalar_function("sleep_ms", 1, flags, |call| {
+                std::thread::sleep(Duration::from_millis(call.get::<u32>(0)?.into()));
+                Ok(0)
             })
         })
     }
@@ -265,4 +269,19 @@ fn status_names_leader_that_differs_and_its_followers_are_repaired() {
     }
     group.write("INSERT INTO prices VALUES(1, 50)").unwrap();
     wait_until(|| group.has_equal_hashes() && group.health().problems.is_empty());
+}
+
+/// A call that takes 10 s otherwise counts as stuck. The index makes the leader replay the script.
+#[test]
+#[ignore = "takes half a minute"]
+fn long_script_commits_without_an_election() {
+    let group = Group::new();
+    group.make_leader("a:1");
+    let term = group.members["a:1"].node().status().term;
+    let script = "CREATE INDEX by_price ON prices(cents);
+                  WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 130)
+                  INSERT INTO prices SELECT i, sleep_ms(100 + 0 * i) FROM n";
+    assert_eq!(group.write(script).unwrap().changes, 130);
+    assert_eq!(group.value("SELECT count(*) FROM prices"), SqlValue::Integer(130));
+    assert_eq!(group.members["a:1"].node().status().term, term);
 }

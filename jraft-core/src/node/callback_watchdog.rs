@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use jraft_consensus::Role;
 use jraft_consensus::event::Event;
-use jraft_consensus::health::{FsmMethod, SLOW_CALL_THRESHOLD};
+use jraft_consensus::health::{FsmMethod, SLOW_CALL_THRESHOLD, SlowCall};
 use jraft_spi::sim::threshold;
 use jraft_spi::{RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::metrics::leader_change::LeaderChangeLogger;
 use super::metrics::load_sampler::LoadSampler;
+use super::metrics::node_metrics::FsmCall;
 use super::node_impl::NodeImpl;
 use super::pings::PingSampler;
 use crate::sync::atomic::Ordering;
@@ -85,15 +86,30 @@ impl NodeImpl {
         }
     }
 
+    /// Lets the current state machine call take `time` from now, before it counts as stuck.
+    pub(crate) fn allow_call(&self, time: Duration) {
+        let now = self.env.clock.now();
+        let mut running_call = self.lifecycle.running_fsm_call.lock();
+        if let Some(call) = &mut *running_call {
+            call.budget = call.budget.max(now.since(call.started_at) + time);
+        }
+    }
+
     /// Sends [`Event::StuckCall`] to the node's driver task if the current call has run for at
     /// least [`SLOW_CALL_THRESHOLD`], and returns whether the call has run that long. `was_long` is
     /// the result of the previous check. The end of a long call is reported with
     /// [`Event::CallReturned`].
     fn check_current_call(&self, was_long: bool) -> bool {
-        let long_call =
-            self.current_fsm_call().filter(|(_, elapsed)| *elapsed >= SLOW_CALL_THRESHOLD);
+        let now = self.env.clock.now();
+        let call = *self.lifecycle.running_fsm_call.lock();
+        let slow_call = |FsmCall { method, started_at, budget }| SlowCall {
+            method,
+            elapsed: now.since(started_at),
+            budget,
+        };
+        let long_call = call.map(slow_call).filter(|call| call.elapsed >= SLOW_CALL_THRESHOLD);
         match long_call {
-            Some((method, elapsed)) => self.inbox.send(Event::StuckCall(method, elapsed)),
+            Some(call) => self.inbox.send(Event::StuckCall(call)),
             None if was_long => self.inbox.send(Event::CallReturned),
             None => {}
         }

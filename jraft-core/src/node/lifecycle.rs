@@ -444,7 +444,7 @@ impl FsmHost for NodeImpl {
 
     fn set_running_fsm_call(&self, method: Option<FsmMethod>) {
         let now = self.env.clock.now();
-        let call = method.map(|method| FsmCall { method, started_at: now });
+        let call = method.map(|method| FsmCall { method, started_at: now, budget: Duration::ZERO });
         let previous_call = std::mem::replace(&mut *self.lifecycle.running_fsm_call.lock(), call);
         self.metrics.fsm.record_call_start_or_end(method, previous_call, now);
 

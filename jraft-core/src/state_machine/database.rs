@@ -102,6 +102,11 @@ pub trait RoundEvaluator {
     /// calls precede all others, and `writes` is never empty or a migration.
     fn repeat(&mut self, context: &ApplyContext, writes: &Bytes) -> io::Result<()>;
 
+    /// Returns the time limit of an encoded command, if it has its own in place of the usual one.
+    fn time_limit(&self, _command: &[u8]) -> Option<Duration> {
+        None
+    }
+
     /// Evaluates an encoded command.
     fn command(&mut self, context: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation>;
 

@@ -43,14 +43,31 @@ impl FsmMethod {
     }
 }
 
+/// A call of the state machine that has run for at least [`SLOW_CALL_THRESHOLD`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlowCall {
+    /// What the state machine is doing.
+    pub method: FsmMethod,
+    /// For how long the call has run.
+    pub elapsed: Duration,
+    /// The part of that time which the call is allowed to take.
+    pub budget: Duration,
+}
+
+impl SlowCall {
+    const fn overrun(self) -> Duration {
+        self.elapsed.saturating_sub(self.budget)
+    }
+}
+
 /// Tracks the current state machine call, once that is slow.
 ///
 /// Committing entries does not depend on the state machine. Without this watchdog, a leader whose
 /// state machine is stuck would stay leader, although its proposals never complete.
 #[derive(Debug, Default)]
 pub(crate) struct FsmWatchdog {
-    /// The method, and for how long it had run when it was last reported.
-    call: Option<(FsmMethod, Duration)>,
+    /// The call as it was last reported.
+    call: Option<SlowCall>,
     /// When that was. The call may have returned since.
     pub(crate) reported_at: MonoTime,
     warnings: u32,
@@ -65,29 +82,35 @@ impl FsmWatchdog {
     /// stuck on the same entry has had its first warning by then, and rejects the transfer.
     ///
     /// A migration never is. The next leader would start it again, so it would never commit.
+    /// For the same reason, any other call must have exceeded its budget.
     pub(crate) fn requires_handover(&self) -> bool {
-        self.warnings > 1 && self.call.is_some_and(|(method, _)| method != FsmMethod::Migrate)
+        let is_overdue = |call: SlowCall| {
+            call.method != FsmMethod::Migrate && call.overrun() >= LONG_CALL_THRESHOLD
+        };
+        self.warnings > 1 && self.call.is_some_and(is_overdue)
     }
 
-    /// Returns the duration of the call, unless it runs a command or a migration of a `StoredApp`.
-    /// Those would take as long on any other leader.
+    /// Returns by how much the call has exceeded its budget, unless it runs a command or a
+    /// migration of a `StoredApp`. Those would take as long on any other leader.
     pub(crate) const fn time_in_store(&self) -> Duration {
         match self.call {
-            None | Some((FsmMethod::Evaluate | FsmMethod::Migrate, _)) => Duration::ZERO,
-            Some((_, elapsed)) => elapsed,
+            None | Some(SlowCall { method: FsmMethod::Evaluate | FsmMethod::Migrate, .. }) => {
+                Duration::ZERO
+            }
+            Some(call) => call.overrun(),
         }
     }
 
-    /// Records that a call of `method` has run for `elapsed`. Returns whether a warning is due,
-    /// which it is at [`LONG_CALL_THRESHOLD`], and again whenever the duration doubles.
-    fn observe(&mut self, method: FsmMethod, elapsed: Duration) -> bool {
-        let is_new_call = self.call.is_some_and(|(_, earlier)| elapsed < earlier);
+    /// Records `call`. Returns whether a warning is due, which it is at [`LONG_CALL_THRESHOLD`],
+    /// and again whenever the duration doubles.
+    fn observe(&mut self, call: SlowCall) -> bool {
+        let is_new_call = self.call.is_some_and(|earlier| call.elapsed < earlier.elapsed);
         if is_new_call {
             self.on_call_returned();
         }
-        self.call = Some((method, elapsed));
+        self.call = Some(call);
 
-        let is_due = elapsed >= LONG_CALL_THRESHOLD * 2_u32.saturating_pow(self.warnings);
+        let is_due = call.elapsed >= LONG_CALL_THRESHOLD * 2_u32.saturating_pow(self.warnings);
         self.warnings += u32::from(is_due);
         is_due
     }
@@ -105,20 +128,15 @@ impl NodeState {
         self.hand_over_if_due(step);
     }
 
-    pub(crate) fn on_stuck_call(&mut self, method: FsmMethod, elapsed: Duration, step: &mut Step) {
-        if self.on_long_state_machine_call(method, elapsed, step) {
-            step.record(LogEvent::StuckCall(method.name(), elapsed));
+    pub(crate) fn on_stuck_call(&mut self, call: SlowCall, step: &mut Step) {
+        if self.on_long_state_machine_call(call, step) {
+            step.record(LogEvent::StuckCall(call.method.name(), call.elapsed));
         }
     }
 
-    /// Handles a state machine call that has run for `elapsed`. Returns whether to log a warning.
-    pub(crate) fn on_long_state_machine_call(
-        &mut self,
-        method: FsmMethod,
-        elapsed: Duration,
-        step: &mut Step,
-    ) -> bool {
-        let is_warning_due = self.health.fsm.observe(method, elapsed);
+    /// Handles a state machine call that is still running. Returns whether to log a warning.
+    pub(crate) fn on_long_state_machine_call(&mut self, call: SlowCall, step: &mut Step) -> bool {
+        let is_warning_due = self.health.fsm.observe(call);
         self.health.fsm.reported_at = step.now;
         self.hand_over_if_due(step);
         is_warning_due

@@ -70,7 +70,7 @@ use jraft_spi::{LogIndex, PeerId, Term};
 use self::applied_hashes::AppliedHashes;
 use self::disk_watchdog::DiskWatchdog;
 use self::fsm_watchdog::FsmWatchdog;
-pub use self::fsm_watchdog::{FsmMethod, LONG_CALL_THRESHOLD, SLOW_CALL_THRESHOLD};
+pub use self::fsm_watchdog::{FsmMethod, LONG_CALL_THRESHOLD, SLOW_CALL_THRESHOLD, SlowCall};
 use self::progress::{Progress, Target};
 use super::log::LogShare;
 use crate::node_status::Halted;

@@ -10,8 +10,8 @@ use super::rounds::{stored_group, submit};
 use super::support::{Group, peer};
 use crate::effect::TimerKind;
 use crate::event::Event;
-use crate::health::FsmMethod;
 use crate::health::report::new_report;
+use crate::health::{FsmMethod, SlowCall};
 use crate::node_status::NodeStatus;
 use crate::report::{Check, NodeReport};
 
@@ -57,7 +57,11 @@ fn report(group: &Group, i: usize) -> NodeReport {
 }
 
 fn report_call(group: &mut Group, i: usize, method: FsmMethod, secs: u64) {
-    let event = Event::StuckCall(method, Duration::from_secs(secs));
+    let event = Event::StuckCall(SlowCall {
+        method,
+        elapsed: Duration::from_secs(secs),
+        budget: Duration::ZERO,
+    });
     group.act(i, |state, step| state.handle_event(event, step));
     run(group, 200);
 }

@@ -22,7 +22,7 @@ use crate::admission::batch::{BatchHeader, BatchOutcome, BatchResponder, Command
 use crate::admission::rounds::{EvaluatedRound, Round};
 use crate::completion::ProposedTask;
 use crate::effect::TimerKind;
-use crate::health::FsmMethod;
+use crate::health::{FsmMethod, SlowCall};
 use crate::node_status::Role;
 
 /// Gets a value only if its batch fails.
@@ -402,14 +402,28 @@ fn task_for_other_term_is_not_queued() {
 }
 
 #[test]
+fn long_call_causes_transfer_only_after_its_budget() {
+    for method in [FsmMethod::Evaluate, FsmMethod::Apply] {
+        let mut group = stored_group();
+        for (seconds, is_leader) in [(5, true), (10, true), (64, true), (65, false)] {
+            group.run_heartbeat_rounds(0, 10, 100);
+            let [elapsed, budget] = [seconds, 60].map(Duration::from_secs);
+            let call = SlowCall { method, elapsed, budget };
+            group.act(0, |state, step| state.on_stuck_call(call, step));
+            group.settle();
+            assert_eq!(group.state(0).role() == Role::Leader, is_leader, "{call:?}");
+        }
+    }
+}
+
+#[test]
 fn long_migration_causes_no_transfer() {
     let mut group = stored_group();
     let mut role_after = |method: FsmMethod, seconds: u64| {
         group.run_heartbeat_rounds(0, 10, 100);
         let elapsed = Duration::from_secs(seconds);
-        assert!(
-            group.act(0, |state, step| state.on_long_state_machine_call(method, elapsed, step))
-        );
+        let call = SlowCall { method, elapsed, budget: Duration::ZERO };
+        assert!(group.act(0, |state, step| state.on_long_state_machine_call(call, step)));
         group.settle();
         group.state(0).role()
     };

@@ -14,7 +14,7 @@ use super::net::Packet;
 use super::support::{Group, peer};
 use crate::effect::TimerKind;
 use crate::event::Event;
-use crate::health::FsmMethod;
+use crate::health::{FsmMethod, SlowCall};
 use crate::node_status::Role;
 
 /// Advances time by `millis`, with a heartbeat round and a quorum check every 100 ms.
@@ -288,9 +288,12 @@ fn report_stuck_call(group: &mut Group, i: usize, seconds: std::ops::Range<u64>)
     for second in seconds {
         run_heartbeats(group, 0, 1000);
         let elapsed = Duration::from_secs(second);
-        if group
-            .act(i, |state, step| state.on_long_state_machine_call(FsmMethod::Apply, elapsed, step))
-        {
+        if group.act(i, |state, step| {
+            state.on_long_state_machine_call(
+                SlowCall { method: FsmMethod::Apply, elapsed, budget: Duration::ZERO },
+                step,
+            )
+        }) {
             logged_at.push(second);
         }
         group.settle();

@@ -174,6 +174,10 @@ impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
         replay_entry::<A>(self.store, &self.transaction, writes)
     }
 
+    fn time_limit(&self, command: &[u8]) -> Option<Duration> {
+        SqlCommand::decode(command).map(|sql| sql.time_limit)
+    }
+
     fn command(&mut self, context: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation> {
         let mut writes = Vec::new();
         let backoff_before = *self.on_time_backoff;

@@ -63,18 +63,27 @@ impl StoredHost {
             entry_lens: Vec::with_capacity(round.payloads.len()),
             has_ended: false,
         };
+        if let Some(budget) = self.slow_writes.budget_from(round.committed.next()) {
+            node.allow_call(budget);
+        }
         for (id, entry) in &uncommitted {
             builder.repeat(*id, entry)?;
         }
         node.mark_call_as(FsmMethod::Evaluate);
-        let deadline = node.env.clock.now() + MAX_ROUND_TIME;
+        // The last command can start at the end of the round, and calls `on_time` and `apply`.
+        let timeout = Duration::from_millis(node.options.evaluation_timeout_ms);
+        node.allow_call(MAX_ROUND_TIME + 2 * timeout);
+        let started_at = node.env.clock.now();
+        let mut elapsed = Duration::ZERO;
         for payload in &round.payloads {
             builder.add(payload)?;
             let is_full = builder.buffer.len() >= threshold("round_bytes", MAX_ROUND_BYTES);
-            if builder.has_ended || is_full || node.env.clock.now() >= deadline {
+            elapsed = node.env.clock.now().since(started_at);
+            if builder.has_ended || is_full || elapsed >= MAX_ROUND_TIME {
                 break;
             }
         }
+        self.slow_writes.record(round.committed, builder.last_id.index, elapsed);
         Ok(builder.finish())
     }
 }
@@ -132,6 +141,9 @@ impl RoundBuilder<'_> {
             (Err(verdict), _) => verdict,
             (Ok(()), Content::Command(_)) => {
                 let context = self.next_context(header);
+                if let Some(limit) = self.evaluator.time_limit(command) {
+                    self.node.allow_call(limit);
+                }
                 let evaluation = self.evaluator.command(&context, command)?;
                 self.verdict_of(evaluation)
             }

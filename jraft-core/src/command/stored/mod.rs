@@ -22,6 +22,7 @@ pub(super) mod entry;
 mod evaluate;
 mod replay;
 mod round_keys;
+mod slow_writes;
 
 use std::io::{self, BufRead};
 
@@ -33,6 +34,7 @@ use jraft_spi::message::SupportedVersions;
 use jraft_spi::snapshot::OMITTED_FILE;
 use jraft_spi::{ConfigurationEntry, GroupId, HistoryId, LogId, Term};
 
+use self::slow_writes::SlowWrites;
 use super::library_state::LibraryState;
 use crate::node::AppPart;
 use crate::state_machine::log_file::LogFile;
@@ -61,6 +63,7 @@ pub(super) struct StoredHost {
     failed_migration_term: Option<Term>,
     /// Generates the seeds of evaluations. `None` until the first round.
     seeds: Option<Box<dyn FnMut() -> u64 + Send>>,
+    slow_writes: SlowWrites,
 }
 
 impl HostedMachine for StoredHost {
@@ -197,6 +200,7 @@ impl StoredHost {
             history_id: HistoryId::UNKNOWN,
             failed_migration_term: None,
             seeds: None,
+            slow_writes: SlowWrites::default(),
         }
     }
 

@@ -31,6 +31,11 @@ impl StoredHost {
         {
             member.node.inner().mark_call_as(FsmMethod::Migrate);
         }
+        if let Some(budget) = self.slow_writes.budget_from(remaining[0].id.index)
+            && let Some(member) = self.library.forwarding.member()
+        {
+            member.node.inner().allow_call(budget);
+        }
         let stored_len = self.store_writes(&batch, remaining, version)?;
         batch.truncate(stored_len);
 

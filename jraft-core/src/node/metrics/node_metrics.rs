@@ -80,6 +80,8 @@ pub(in crate::node) struct CallerMetrics {
 pub(in crate::node) struct FsmCall {
     pub(in crate::node) method: FsmMethod,
     pub(in crate::node) started_at: MonoTime,
+    /// For how long after its start the call does not count as stuck.
+    pub(in crate::node) budget: Duration,
 }
 
 struct CommittedBatch {
@@ -189,7 +191,7 @@ impl FsmMetrics {
         previous_call: Option<FsmCall>,
         now: MonoTime,
     ) {
-        if let Some(FsmCall { method: FsmMethod::Apply, started_at }) = previous_call {
+        if let Some(FsmCall { method: FsmMethod::Apply, started_at, .. }) = previous_call {
             self.apply_duration.record(now.since(started_at), 1);
         }
         if method == Some(FsmMethod::Apply)
@@ -382,7 +384,8 @@ mod tests {
         );
         tracker.record_committed(LogIndex(11), at_ms(10), &metrics);
         metrics.fsm.record_call_start_or_end(Some(FsmMethod::Apply), None, at_ms(14));
-        let call = FsmCall { method: FsmMethod::Apply, started_at: at_ms(14) };
+        let call =
+            FsmCall { method: FsmMethod::Apply, started_at: at_ms(14), budget: Duration::ZERO };
         metrics.fsm.record_call_start_or_end(None, Some(call), at_ms(16));
         metrics.fsm.record_applied(LogIndex(9), || unreachable!("no batch ends at index 9"));
         metrics.fsm.record_applied(LogIndex(11), || at_ms(17));
