@@ -5,6 +5,7 @@
 //! `only_replies_may_have_unknown_fields` checks this.
 
 use std::any::type_name;
+use std::io;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use jraft_spi::format::{Format, UnsupportedFormat};
@@ -70,23 +71,68 @@ pub(crate) enum InvalidCommand {
     Encoding(#[from] rmp_serde::encode::Error),
     #[error("cannot decode the encoded command: {0}")]
     Decoding(#[from] CodecError),
+    #[error("the command is too large")]
+    TooLarge,
 }
 
 /// Appends the encoded command to `bytes` and verifies that it can be decoded.
 ///
 /// The decoder rejects some values that the encoder accepts, such as deep nesting. Once committed,
-/// such a command would halt the state machine of every member.
+/// such a command would halt the state machine of every member. The encoding stops as soon as
+/// `bytes` would exceed `max_len`.
 pub(crate) fn encode_command_into<C: Serialize + DeserializeOwned>(
     bytes: &mut Vec<u8>,
     cmd: &C,
+    max_len: usize,
 ) -> Result<(), InvalidCommand> {
     let start = bytes.len();
-    if !try_encode_with_byte_strings(bytes, cmd) {
-        bytes.truncate(start);
-        rmp_serde::encode::write_named(bytes, cmd)?;
-        decode::<C>(&bytes[start..])?;
+    let mut output = LimitedOutput { bytes, max_len, is_full: false };
+    if try_encode_with_byte_strings(&mut output, cmd) {
+        return Ok(());
     }
+    output.check_not_full()?;
+
+    output.bytes.truncate(start);
+    let result = rmp_serde::encode::write_named(&mut output, cmd);
+    output.check_not_full()?;
+    result?;
+    decode::<C>(&bytes[start..])?;
     Ok(())
+}
+
+/// Appends to a vector, up to a limit.
+struct LimitedOutput<'a> {
+    bytes: &'a mut Vec<u8>,
+    max_len: usize,
+    /// Whether a write has failed. An application's `Serialize` may replace the error.
+    is_full: bool,
+}
+
+impl LimitedOutput<'_> {
+    const fn check_not_full(&self) -> Result<(), InvalidCommand> {
+        if self.is_full { Err(InvalidCommand::TooLarge) } else { Ok(()) }
+    }
+}
+
+impl io::Write for LimitedOutput<'_> {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.bytes.len() + bytes.len() > self.max_len {
+            self.is_full = true;
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Appends `cmd` with each `Vec<u8>` as a byte string, instead of serde's list of numbers, which is
@@ -95,15 +141,15 @@ pub(crate) fn encode_command_into<C: Serialize + DeserializeOwned>(
 /// Where serde buffers a value, it does not convert a byte string back into a list. An untagged
 /// enum could then even choose another variant, such as a `String`.
 fn try_encode_with_byte_strings<C: Serialize + DeserializeOwned>(
-    bytes: &mut Vec<u8>,
+    output: &mut LimitedOutput<'_>,
     cmd: &C,
 ) -> bool {
-    let start = bytes.len();
-    let serializer = rmp_serde::Serializer::new(&mut *bytes).with_struct_map();
+    let start = output.bytes.len();
+    let serializer = rmp_serde::Serializer::new(&mut *output).with_struct_map();
     if cmd.serialize(&mut serializer.with_bytes(BytesMode::ForceIterables)).is_err() {
         return false;
     }
-    let encoded = &bytes[start..];
+    let encoded = &output.bytes[start..];
     if check_depth_and_length(encoded).is_err() {
         return false;
     }
@@ -195,14 +241,28 @@ mod tests {
             amount: i64,
         }
         let mut bytes = Vec::new();
-        encode_command_into(&mut bytes, &OldAdd { amount: 5 }).unwrap();
+        encode_command_into(&mut bytes, &OldAdd { amount: 5 }, usize::MAX).unwrap();
         assert_eq!(decode::<Add>(&bytes).unwrap(), Add { amount: 5, note: String::new() });
+    }
+
+    #[test]
+    fn encoding_stops_at_limit() {
+        fn assert_stops<C: Serialize + DeserializeOwned>(command: &C) {
+            let mut bytes = Vec::new();
+            let result = encode_command_into(&mut bytes, command, 1000);
+            assert!(matches!(result, Err(InvalidCommand::TooLarge)), "{result:?}");
+            assert!(bytes.capacity() <= 2000);
+        }
+        assert_stops(&vec![7_u8; 1 << 20]);
+        assert_stops(&"x".repeat(1 << 20));
+        assert_stops(&vec![Some(-1); 1 << 20]);
+        assert!(encode_command_into(&mut Vec::new(), &vec![200_u8; 997], 1000).is_ok());
     }
 
     /// Checks that `command` survives its encoding, and returns the length of that.
     fn round_trip<C: Serialize + DeserializeOwned + PartialEq + Debug>(command: &C) -> usize {
         let mut bytes = b"header".to_vec();
-        encode_command_into(&mut bytes, command).unwrap();
+        encode_command_into(&mut bytes, command, usize::MAX).unwrap();
         let encoded = bytes.strip_prefix(b"header").unwrap();
         assert_eq!(&decode::<C>(encoded).unwrap(), command);
         encoded.len()

@@ -11,7 +11,7 @@ use jraft_consensus::Rejection;
 use jraft_spi::{LogIndex, RaftError, Status};
 
 use super::Application;
-use super::codec::{decode_reply, encode_command_into};
+use super::codec::{InvalidCommand, decode_reply, encode_command_into};
 use super::read::Reader;
 use crate::command::watch::Watches;
 use crate::command::{
@@ -192,8 +192,13 @@ impl<A: Application> AppHandle<A> {
         }
 
         let mut command = envelope_header(id.map(RequestKey::Id));
-        encode_command_into(&mut command, cmd).map_err(|error| invalid(error.to_string()))?;
-        Ok(command)
+        let node = self.node().inner();
+        let limit = node.max_payload_bytes();
+        match encode_command_into(&mut command, cmd, limit) {
+            Ok(()) => Ok(command),
+            Err(InvalidCommand::TooLarge) => Err(node.too_large(format_args!("more than {limit}"))),
+            Err(error) => Err(invalid(error.to_string())),
+        }
     }
 }
 

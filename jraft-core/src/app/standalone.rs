@@ -88,7 +88,7 @@ impl<A: Application, M: ?Sized> StandaloneApp<A, M> {
 /// Returns `EINVAL` if the command cannot be encoded, or cannot be decoded again.
 pub fn encode_command<A: Application>(cmd: &A::Command) -> Result<Vec<u8>, Status> {
     let mut bytes = Vec::new();
-    encode_command_into(&mut bytes, cmd)
+    encode_command_into(&mut bytes, cmd, usize::MAX)
         .map_err(|error| Status::new(RaftError::EINVAL, error.to_string()))?;
     Ok(bytes)
 }

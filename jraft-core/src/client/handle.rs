@@ -20,7 +20,7 @@ use super::load::CommandCount;
 use super::local::LocalMembers;
 use super::route::{Route, endpoints};
 use super::sender::Sender;
-use crate::app::codec::{decode_reply, encode_command_into};
+use crate::app::codec::{InvalidCommand, decode_reply, encode_command_into};
 use crate::command::{AppliedReply, CommandResult, RequestId};
 use crate::error::Error;
 use crate::rejection;
@@ -280,16 +280,16 @@ impl Shared {
     fn encode<T: Serialize + DeserializeOwned>(&self, value: T) -> Result<Vec<u8>, Rejection> {
         let invalid = |message| Status::new(RaftError::EINVAL, message);
         let mut body = Vec::with_capacity(64);
-        encode_command_into(&mut body, &value)
-            .map_err(|error| Rejection::Invalid(invalid(error.to_string())))?;
-
-        let len = body.len();
         let limit = self.max_call_bytes;
-        if len > limit {
-            let message = format!("request is too large: {len} bytes, limit {limit}");
-            return Err(Rejection::TooLarge(invalid(message)));
+        match encode_command_into(&mut body, &value, limit) {
+            Ok(()) => Ok(body),
+            Err(InvalidCommand::TooLarge) => {
+                let message =
+                    format!("request is too large: more than {limit} bytes, limit {limit}");
+                Err(Rejection::TooLarge(invalid(message)))
+            }
+            Err(error) => Err(Rejection::Invalid(invalid(error.to_string()))),
         }
-        Ok(body)
     }
 
     async fn call(&self, kind: Kind, body: Vec<u8>) -> Result<AppliedReply, Error> {

@@ -245,10 +245,13 @@ impl NodeImpl {
 
     /// Rejects a payload that may not fit into a replication frame.
     pub(crate) fn check_size(&self, payload: &[u8]) -> Result<(), Rejection> {
+        let len = payload.len();
+        if len <= self.max_payload_bytes() { Ok(()) } else { Err(self.too_large(len)) }
+    }
+
+    /// Returns the rejection for a payload of `size` bytes.
+    pub(crate) fn too_large(&self, size: impl fmt::Display) -> Rejection {
         let limit = self.max_payload_bytes();
-        if payload.len() <= limit {
-            return Ok(());
-        }
         let condition = match self.options.runtime.rpc_protocol {
             RpcProtocol::Bolt => "",
             RpcProtocol::Grpc => {
@@ -257,10 +260,9 @@ impl NodeImpl {
             }
         };
         let text = format!(
-            "command is too large: {} bytes, limit {limit} (half of `max_frame_bytes`{condition})",
-            payload.len()
+            "command is too large: {size} bytes, limit {limit} (half of `max_frame_bytes`{condition})"
         );
-        Err(Rejection::TooLarge(Status::new(RaftError::EINVAL, text)))
+        Rejection::TooLarge(Status::new(RaftError::EINVAL, text))
     }
 
     /// Builds a rejection from `status`, and adds the current leader or the list of members as a

@@ -93,7 +93,8 @@ impl<A: StoredApp> TestApp<A> {
             return Err(invalid(message).into());
         }
         let mut encoded = Vec::new();
-        encode_command_into(&mut encoded, &command).map_err(|error| invalid(error.to_string()))?;
+        encode_command_into(&mut encoded, &command, usize::MAX)
+            .map_err(|error| invalid(error.to_string()))?;
 
         let context = self.next_context();
         let mut evaluate = || self.database.begin_round()?.command(&context, &encoded);
