@@ -69,6 +69,7 @@ jobs:
             clocks) packages libfaketime ;;
             coverage) crate cargo-llvm-cov ;;
             deny) crate cargo-deny ;;
+            valgrind) packages valgrind ;;
             faults) packages e2fsprogs iproute2 iputils-ping nftables util-linux ;;
             features) crate cargo-hack ;;
             fuzz) crate cargo-fuzz ;;

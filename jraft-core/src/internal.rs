@@ -14,6 +14,7 @@ use jraft_spi::env::BoxFuture;
 pub use jraft_spi::format::{Format, UnsupportedFormat};
 pub use jraft_spi::message::SupportedVersions;
 use jraft_spi::rpc::{RaftClientService, RaftRpcFactory};
+pub use jraft_spi::storage::is_disk_full;
 use jraft_spi::{Endpoint, GroupId, ParseError, PeerId};
 #[cfg(feature = "wal")]
 use jraft_spi::{Status, snapshot::SnapshotTable, storage::StorageError};

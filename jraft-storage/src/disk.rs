@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
+use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError, is_disk_full};
 
 use crate::platform::{self, private_dir, private_file};
 
@@ -464,7 +464,7 @@ impl<T> Context<T> for io::Result<T> {
 
     fn context_or_disk_full(self, operation: &str, path: &Path) -> Result<T, StorageError> {
         match self {
-            Err(error) if is_full(&error) => {
+            Err(error) if is_disk_full(&error) => {
                 let dir = parent_dir(path).to_path_buf();
                 let source = Arc::new(error);
                 Err(StorageError::Full { dir, error: source, appended: 0 })
@@ -545,11 +545,6 @@ const READ_RETRY_DELAYS: [Duration; 4] = [
     Duration::from_secs(1),
     Duration::from_secs(2),
 ];
-
-/// Returns whether the disk is full or the user's quota is exceeded.
-fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-}
 
 /// Creates a directory and any missing parents, and persists their entries.
 ///

@@ -65,6 +65,7 @@ clean() { # DIR: thaws and unmounts the disks, kills the processes and deletes t
   for name in $names; do retry_for 10 has_no_processes "$name"; ip netns del "$name"; rm -rf "/etc/netns/$name"; done
   wait 2>/dev/null
   for dir in "$1"/data?{/node/database,}; do mountpoint -q "$dir" && umount "$dir"; done
+  mountpoint -q "$1/pool" && umount --lazy "$1/pool" # A loop device is detached with a delay.
   rm -rf --one-file-system "$1"
 }
 has_no_processes() { [ -z "$(ip netns pids "$1")" ]; } # NAMESPACE

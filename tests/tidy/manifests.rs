@@ -45,9 +45,10 @@ fn workspace_overrides(files: &[Source]) -> Vec<String> {
         if file.text.contains("\n[workspace]") {
             continue;
         }
-        // Only the simulator's `tripwire` crate is exempt: it needs `unsafe` to intercept libc
-        // calls, which the workspace lints do not allow.
-        let is_exempt = file.path == "jraft-core/sim/tripwire/Cargo.toml";
+        // These need `unsafe`, which the workspace lints do not allow: to intercept libc calls, and
+        // to implement a VFS for SQLite.
+        let exempt = ["jraft-core/sim/tripwire/Cargo.toml", "jraft-core/db/vfs/Cargo.toml"];
+        let is_exempt = exempt.contains(&file.path.as_str());
         if !is_exempt && !file.text.contains("[lints]\nworkspace = true") {
             findings.push(format!("{}: does not inherit the workspace lints", file.path));
         }

@@ -10,6 +10,7 @@ use std::io::{self, BufRead};
 use std::time::Duration;
 
 use bytes::Bytes;
+use jraft_spi::storage::is_disk_full;
 
 use super::error::ApplyError;
 use super::position::Position;
@@ -127,7 +128,7 @@ pub trait RoundEvaluator {
 /// Returns whether a database reports with `error` that the call has had no effect, and can succeed
 /// later.
 pub(crate) fn can_retry(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::ResourceBusy)
+    is_disk_full(error) || error.kind() == io::ErrorKind::ResourceBusy
 }
 
 /// The entry that an evaluation is for, and its limits.

@@ -81,7 +81,7 @@ spec:
         resources: {{ toJson .Values.resources }}
         volumeMounts:
         - {name: data, mountPath: /data}
-        - {name: tmp, mountPath: /tmp} # SQLite needs temporary files
+        - {name: tmp, mountPath: /tmp} # for the application; the root is read-only
         {{- if .Values.tlsSecret }}
         - {name: tls, mountPath: /tls}
         {{- end }}

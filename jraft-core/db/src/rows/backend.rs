@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use std::{io, iter, thread};
 
+use jraft_core::internal::is_disk_full;
 use jraft_core::storage::DiskFile;
 use jraft_core::store::is_transient_error;
 use parking_lot::{Mutex, RwLock};
@@ -233,8 +234,7 @@ impl FileAccess {
     fn write(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
         loop {
             let result = self.unless_closed(&write);
-            let is_full =
-                result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull);
+            let is_full = result.as_ref().is_err_and(is_disk_full);
             self.is_disk_full.store(is_full, Ordering::Relaxed);
             if !is_full || !self.is_running.load(Ordering::Relaxed) {
                 return result;

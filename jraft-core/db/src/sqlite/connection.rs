@@ -1,12 +1,13 @@
 //! Opens connections to a database file.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use jraft_core::GroupId;
 use jraft_core::internal::platform::private_file;
+use jraft_sqlite_vfs::Vfs;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, Result};
 
@@ -14,18 +15,21 @@ use super::prepare::{Prepare, prepare_without_writes};
 
 pub(super) const BUSY_TIMEOUT: Duration = Duration::from_millis(20);
 const CACHED_STATEMENTS: usize = 128;
+/// The version of SQLite that the oldest accepted rusqlite bundles, without its patch level.
+const OLDEST_SQLITE: i32 = 3_051_000;
 
 /// Opens connections to one file.
 #[derive(Clone)]
 pub(super) struct Connector {
     path: PathBuf,
     pub(super) group: GroupId,
+    pub(super) vfs: Vfs,
     prepare: Arc<Prepare>,
 }
 
 impl Connector {
-    pub(super) fn new(path: PathBuf, group: GroupId, prepare: Arc<Prepare>) -> Self {
-        Self { path, group, prepare }
+    pub(super) fn new(path: PathBuf, group: GroupId, prepare: Arc<Prepare>) -> io::Result<Self> {
+        Ok(Self { vfs: vfs_for(&path)?, path, group, prepare })
     }
 
     /// Returns a connector for another file in the same directory.
@@ -56,7 +60,7 @@ impl Connector {
     }
 
     fn open(&self, access: OpenFlags) -> Result<Connection> {
-        let db = Connection::open_with_flags(&self.path, access | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
+        let db = self.vfs.connect(&self.path, access | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
         // Closing would otherwise delete the log by its name, which may belong to a newer database.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
         db.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
@@ -70,7 +74,36 @@ impl fmt::Debug for Connector {
     }
 }
 
+/// Creates the VFS for the database `file`. Fails if the program has linked an old SQLite.
+pub(super) fn vfs_for(file: &Path) -> io::Result<Vfs> {
+    check_version(rusqlite::version_number(), rusqlite::version())?;
+    Vfs::new(&std::path::absolute(file)?.with_file_name(""))
+}
+
+fn check_version(number: i32, text: &str) -> io::Result<()> {
+    if number >= OLDEST_SQLITE {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "this program has linked SQLite {text}, but jraft needs 3.{} or newer: build it without \
+         LIBSQLITE3_SYS_USE_PKG_CONFIG, to get the bundled version",
+        OLDEST_SQLITE / 1000 % 1000
+    )))
+}
+
 /// Returns the first column of a pragma.
 pub(super) fn pragma(db: &Connection, name: &str) -> Result<i64> {
     db.query_row(&format!("PRAGMA {name}"), [], |row| row.get(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_sqlite_is_refused() {
+        let error = check_version(3_050_004, "3.50.4").unwrap_err().to_string();
+        assert!(error.contains("SQLite 3.50.4, but jraft needs 3.51 or newer"), "{error}");
+        assert!(check_version(3_051_001, "3.51.1").is_ok());
+    }
 }

@@ -72,6 +72,8 @@ pub(super) struct Database {
 impl Database {
     /// Opens or creates the database. The caller must fsync its directory.
     pub(super) fn open(connector: &Connector) -> io::Result<Arc<Self>> {
+        let wal_path = connector.path().with_file_name(WAL_FILE);
+        WalFile::rewrite(&wal_path, &connector.vfs)?;
         let db = connector.writable().map_err(io_error)?;
         if is_foreign(&db).map_err(io_error)? {
             return Err(io::Error::other(format!(
@@ -85,12 +87,13 @@ impl Database {
         // After a failure, such as a full disk, the next start tries again. The member can serve
         // meanwhile, and a hash check reports the indexes that are stale.
         drop(integrity::rebuild_after_upgrade(&db));
+        connector.vfs.check_fsyncs()?;
         let writer = Writer::new(db).map_err(io_error)?;
         Ok(Arc::new(Self {
             connector: connector.clone(),
             readers: Readers::new(connector.clone()),
             idle_writer: Arc::new(Mutex::new(Some(writer))),
-            wal: WalFile::open(&connector.path().with_file_name(WAL_FILE))?,
+            wal: WalFile::open(&wal_path)?,
             waited_at_bytes: AtomicU64::new(0),
             has_stuck_read: AtomicBool::new(false),
             had_room_at: Mutex::new(Instant::now()),
@@ -108,6 +111,7 @@ impl Database {
 
     /// Starts a transaction that can claim the [retained](super::retained) changes.
     pub(super) fn begin_with_retained(&self) -> io::Result<Transaction> {
+        self.connector.vfs.check_fsyncs()?;
         let idle = self.idle_writer.lock().take();
         let writer = match idle {
             Some(writer) => writer,
@@ -216,7 +220,7 @@ impl Database {
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.wal.sync().map_err(io::Error::other)
+        self.connector.vfs.fsync(|| self.wal.sync())
     }
 
     pub(super) fn close_idle(&self) {

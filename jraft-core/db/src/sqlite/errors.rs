@@ -98,13 +98,12 @@ pub(super) fn corruption(symptom: &str) -> io::Error {
 
 /// Reports an error that passes by itself as a busy resource, after which the library retries.
 ///
-/// These are a lack of file descriptors, which SQLite reports as a file that it cannot open, a lack
-/// of a directory for temporary files, a lock that another process holds, and on Windows, a file
-/// that cannot be deleted until a view is closed.
+/// These are a lack of file descriptors, which SQLite reports as a file that it cannot open, a lock
+/// that another process holds, and on Windows, a file that cannot be deleted until a view is
+/// closed.
 pub(super) fn retry_if_transient(error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>());
     let is_transient = match cause.and_then(extended_code) {
-        Some(ffi::SQLITE_IOERR_GETTEMPPATH) => true,
         Some(code) => {
             matches!(code & 0xff, ffi::SQLITE_CANTOPEN | ffi::SQLITE_BUSY | ffi::SQLITE_PROTOCOL)
         }

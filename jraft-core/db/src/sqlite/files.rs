@@ -10,6 +10,7 @@ use jraft_core::internal::platform::{open_dir, private_file};
 use jraft_core::store::Backup;
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension};
 
+use super::connection::vfs_for;
 use super::dump;
 use super::extensions;
 use super::virtual_tables::{MODULES, VirtualTable};
@@ -53,11 +54,16 @@ impl FileOptions {
         self
     }
 
-    fn connect(&self, file: &Path, access: OpenFlags) -> io::Result<Connection> {
+    fn connect(
+        &self,
+        file: &Path,
+        access: OpenFlags,
+        open: impl FnOnce(&Path, OpenFlags) -> rusqlite::Result<Connection>,
+    ) -> io::Result<Connection> {
         // SQLite gives some relative paths another meaning, such as `:memory:` and `file:name`.
         let file = std::path::absolute(file)?;
         let flags = access | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-        let db = Connection::open_with_flags(file, flags).map_err(sql_error)?;
+        let db = open(&file, flags).map_err(sql_error)?;
         if let Some(prepare) = &self.prepare {
             prepare(&db).map_err(sql_error)?;
         }
@@ -150,7 +156,9 @@ fn export_file(file: &Path, output: &mut dyn Write, options: &FileOptions) -> io
     if !metadata.is_file() || metadata.len() == 0 {
         return Err(invalid_input("it is not an SQLite database".to_owned()));
     }
-    let db = options.connect(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+    // The store's VFS would rebuild the index of the log, while another program may be writing.
+    let open = |file: &Path, flags| Connection::open_with_flags(file, flags);
+    let db = options.connect(file, OpenFlags::SQLITE_OPEN_READ_ONLY, open)?;
     db.execute_batch("BEGIN").map_err(sql_error)?;
     // The check of the pages would need the module of each virtual table, so it comes second.
     for find_problem in [schema_problem, corruption, foreign_key_problem, row_id_problem] {
@@ -265,7 +273,9 @@ fn create_file(backup: &Path, file: &Path, options: &FileOptions) -> io::Result<
 }
 
 fn import_backup(backup: &Backup, file: &Path, options: &FileOptions) -> io::Result<()> {
-    let db = options.connect(file, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    let vfs = vfs_for(file)?;
+    let open = |file: &Path, flags| vfs.connect(file, flags);
+    let db = options.connect(file, OpenFlags::SQLITE_OPEN_READ_WRITE, open)?;
     // The file is discarded after any failure, and persisted once at the end.
     db.execute_batch("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF").map_err(sql_error)?;
     let input = Progress::new(backup.open_export()?, backup.export_bytes(), options);

@@ -105,11 +105,11 @@
 //!
 //! # Resources
 //!
-//! A transaction needs as much free disk space as the pages that it changes, and twice as much as
-//! those that it adds. A command or a migration fails if the leader lacks that space. **Change or
-//! delete a large table in several commands:** another member on which a command does not fit
-//! serves nothing until it gets more space. A migration or a restore also needs room for SQLite's
-//! temporary files, in `SQLITE_TMPDIR`, `TMPDIR` or `/var/tmp`.
+//! A transaction needs twice as much free disk space as the pages that it changes or adds, and
+//! little memory. A command or a migration fails if the leader lacks that space. **Change or delete
+//! a large table in several commands:** another member on which a command does not fit serves
+//! nothing until it gets more space. SQLite's temporary files, with which it sorts rows and undoes
+//! statements, are in the directory of the database.
 //!
 //! Pages without rows return to the file system within seconds. While space is low, the store also
 //! packs the rows of partly empty pages. To pack an index, run `REINDEX` in a command.
@@ -124,6 +124,8 @@
 //! uses no index, and a partial index needs its condition as a literal.
 //!
 //! # Corruption
+//!
+//! A failed fsync stops the member. When it starts again, it writes the affected pages again.
 //!
 //! A member stops if any read or the periodic hash check finds a malformed page. But SQLite's pages
 //! have no checksums. Only the hash check detects a changed value, which a snapshot can meanwhile
@@ -215,7 +217,8 @@ impl Sqlite {
     /// Call this from [`StoredApp::open`](jraft_core::StoredApp::open) to add SQL functions or
     /// collations, which must follow [some rules](self#functions-and-collations). Commands, reads,
     /// repairs and restores all get them. `prepare` cannot write. The store ignores or
-    /// overrides its pragmas for the journal, locking, vacuuming, `optimize` and `foreign_keys`.
+    /// overrides its pragmas for the journal, fsyncs, checkpoints, locking, memory mapping,
+    /// vacuuming, `optimize` and `foreign_keys`.
     ///
     /// ```
     /// use jraft_core::store::Location;
@@ -232,7 +235,8 @@ impl Sqlite {
     ///
     /// # Errors
     /// Fails if `prepare` does, sets `case_sensitive_like` or selects an encoding other than UTF-8,
-    /// if the database is corrupt or in use, or if its file was not created by this store.
+    /// if the database is corrupt or in use, if its file was not created by this store, or if the
+    /// program has linked an SQLite before 3.51.
     pub fn open_with(
         location: &Location,
         prepare: impl Fn(&rusqlite::Connection) -> rusqlite::Result<()> + Send + Sync + 'static,
@@ -240,7 +244,7 @@ impl Sqlite {
         let dir = location.dir()?;
         let lock = DirLock::acquire(&dir)?;
         let group = location.group().clone();
-        let connector = Connector::new(dir.join(DATABASE_FILE), group, Arc::new(prepare));
+        let connector = Connector::new(dir.join(DATABASE_FILE), group, Arc::new(prepare))?;
         let database = Mutex::new(Database::open(&connector)?);
         remove_if_exists(&dir.join(IMPORT_FILE))?;
         lock.sync()?;
@@ -398,9 +402,11 @@ impl Store for Sqlite {
 fn build_database(file: &Connector, input: &mut dyn BufRead) -> io::Result<()> {
     remove_if_exists(file.path())?;
     let db = file.writable().map_err(io_error)?;
+    // Linux may not report a failed writeback to a descriptor that is opened after it.
+    let handle = File::options().write(true).open(file.path())?;
     db.execute_batch(IMPORT_SETTINGS).map_err(io_error)?;
     writer::create_internal_tables(&db).map_err(io_error)?;
     dump::import(&db, input)?;
     drop(db);
-    File::options().write(true).open(file.path())?.sync_all()
+    file.vfs.fsync(|| handle.sync_all())
 }

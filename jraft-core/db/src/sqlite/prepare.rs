@@ -6,10 +6,18 @@ use rusqlite::{Connection, Error, ErrorCode, Result};
 use super::errors::refused;
 use super::sql::{FILE_SETTINGS, is_any_of};
 
-/// The pragmas that have no effect while a connection is prepared. They would write statistics, or
-/// keep the store's connections from sharing the file.
-const PRAGMAS_OF_STORE: [&str; 6] =
-    ["optimize", "auto_vacuum", "incremental_vacuum", "journal_mode", "locking_mode", "query_only"];
+/// The pragmas that have no effect while a connection is prepared. They would write statistics,
+/// keep the store's connections from sharing the file, or omit fsyncs.
+const PRAGMAS_OF_STORE: [&str; 8] = [
+    "optimize",
+    "auto_vacuum",
+    "incremental_vacuum",
+    "journal_mode",
+    "locking_mode",
+    "query_only",
+    "synchronous",
+    "wal_checkpoint",
+];
 
 /// The function with which the application prepares each connection.
 pub(super) type Prepare = dyn Fn(&Connection) -> Result<()> + Send + Sync;

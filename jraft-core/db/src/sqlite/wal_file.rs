@@ -1,10 +1,13 @@
 //! Direct access to SQLite's write-ahead log, beside that of the connections.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read, Write};
 use std::path::Path;
 
+use jraft_sqlite_vfs::Vfs;
 use parking_lot::RwLock;
+
+const REWRITE_BUFFER_BYTES: usize = 256 << 10;
 
 /// The open file of a write-ahead log. Once it is closed, it counts as empty.
 ///
@@ -16,6 +19,27 @@ impl WalFile {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let file = File::options().write(true).open(path)?;
         Ok(Self(RwLock::new(Some(file))))
+    }
+
+    /// Writes the same bytes into the log again, and persists them. After a failed fsync, its pages
+    /// stay readable until they are evicted, but no later fsync writes them.
+    ///
+    /// This must precede the first connection, which would index pages that can still vanish.
+    /// SQLite has no locks on this file, so closing it releases none.
+    pub(super) fn rewrite(path: &Path, vfs: &Vfs) -> io::Result<()> {
+        let mut input = match File::open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            result => result?,
+        };
+        let mut output = File::options().write(true).open(path)?;
+        // `io::copy` may only clone the extents.
+        let mut buffer = vec![0; REWRITE_BUFFER_BYTES];
+        loop {
+            match input.read(&mut buffer)? {
+                0 => return vfs.fsync(|| output.sync_data()),
+                len => output.write_all(&buffer[..len])?,
+            }
+        }
     }
 
     pub(super) fn len(&self) -> io::Result<u64> {

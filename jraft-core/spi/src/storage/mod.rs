@@ -89,13 +89,16 @@ pub enum StorageError {
     Other(String),
 }
 
+/// Returns whether `error` means that the disk is full, or that the user's quota is exceeded.
+pub fn is_disk_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 fn describe_full(dir: &Path, source: &io::Error) -> String {
-    match source.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            format!("no space left for {} ({source}): free some disk space", dir.display())
-        }
-        _ => format!("{} is unavailable ({source})", dir.display()),
+    if is_disk_full(source) {
+        return format!("no space left for {} ({source}): free some disk space", dir.display());
     }
+    format!("{} is unavailable ({source})", dir.display())
 }
 
 /// Formats the known parts of a corruption's location.

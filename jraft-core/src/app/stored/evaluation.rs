@@ -10,6 +10,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use jraft_spi::storage::is_disk_full;
 
 use super::backoff::{AbortBackoff, PauseRetry};
 use super::database::{DynStore, replay_entry};
@@ -214,7 +215,7 @@ impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
     ) -> io::Result<Result<Vec<u8>, String>> {
         match migrate(self.app, self.store, &self.transaction, context, from) {
             // A retry would fill the disk again, and pause the commands that could free space.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+            Err(error) if is_disk_full(&error) => {
                 let version = context.entry.version;
                 Ok(Err(format!("the leader's disk has no room for the migration to {version}")))
             }
@@ -340,9 +341,7 @@ fn record<A: StoredApp, T>(
     });
     let recording = match recording {
         // A retry would fill the disk again, and delay the commands that could free space.
-        Err(error)
-            if error.kind() == io::ErrorKind::StorageFull && call.kind == CallKind::Command =>
-        {
+        Err(error) if is_disk_full(&error) && call.kind == CallKind::Command => {
             Recording::Aborted(ApplyError::new("the leader's disk has no room for its writes"))
         }
         recording => recording?,

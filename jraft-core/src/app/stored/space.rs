@@ -4,6 +4,8 @@ use std::io::{self, Read};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use jraft_spi::storage::is_disk_full;
+
 use crate::node::{Node, NodeImpl};
 use crate::service::Location;
 use crate::state_machine::can_retry;
@@ -50,7 +52,7 @@ impl FullDiskRetry {
         if !can_retry(&error) {
             return Err(error);
         }
-        let is_full = error.kind() == io::ErrorKind::StorageFull;
+        let is_full = is_disk_full(&error);
         let message = if is_full {
             "the disk has no room for a write to the database: give it more space".to_owned()
         } else {

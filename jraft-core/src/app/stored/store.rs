@@ -32,6 +32,15 @@ const NO_SQL: &str = "the store of this group does not support SQL";
 /// a power failure, the store must hold a prefix of the commits, which includes all before the last
 /// [`sync`](Self::sync).
 ///
+/// **No failed fsync may go unnoticed.** On Linux, the affected pages stay readable for a while,
+/// and the next fsync succeeds without writing them. Therefore:
+///
+/// - After any failed fsync, also one that the database runs by itself, every `sync` must fail
+///   until the store is opened again. The library then stops the node, and keeps its log.
+/// - Until then, the store must keep any other copy of those pages, such as a write-ahead log.
+/// - The first `sync` must also persist what [`open`](Self::open) has found. Unless the store knows
+///   those pages to be durable, it must write them again, or discard their commits.
+///
 /// # Concurrency
 /// All methods may block. The library calls them one at a time, though from varying threads, and
 /// while a transaction is open, calls only those that take it. There are two exceptions:
@@ -40,11 +49,12 @@ const NO_SQL: &str = "the store of this group does not support SQL";
 /// store. Its reads may then fail, but it must not keep the store from being reopened.
 ///
 /// # Full disks and passing errors
-/// If a call has had no effect and can be repeated, return [`io::ErrorKind::StorageFull`] for a
-/// full disk, and [`io::ErrorKind::ResourceBusy`] for any other error that passes by itself, such
-/// as a lack of file descriptors. The library then waits, and repeats the call or the whole
-/// transaction. Only a call of the application that fills the leader's disk fails instead. Any
-/// other error stops the member from applying commands until it restarts.
+/// If a call has had no effect and can be repeated, return [`io::ErrorKind::StorageFull`] or
+/// [`io::ErrorKind::QuotaExceeded`] for a full disk, and [`io::ErrorKind::ResourceBusy`] for any
+/// other error that passes by itself, such as a lack of file descriptors. The library then waits,
+/// and repeats the call or the whole transaction. Only a call of the application that fills the
+/// leader's disk fails instead. Any other error stops the member from applying commands until it
+/// restarts.
 pub trait Store: Send + Sync + 'static {
     /// What the application writes through. It sees its own writes. Dropping it rolls it back.
     type Transaction;

@@ -296,6 +296,11 @@ impl FsmWorker {
         self.halted = Some(halted.clone());
         self.deliver_notice(&FsmNotice::Error(halted.reason.clone()));
         self.inbox.send(Event::Halted(halted));
+        // A database may have failed because of an fsync. Only a restart repairs that, and a halted
+        // node saves no checkpoint that would notice it.
+        if let Err(status) = self.sync_now() {
+            self.fail(status);
+        }
     }
 
     /// Returns the reason why the worker no longer applies entries (an error or a halt), if any.

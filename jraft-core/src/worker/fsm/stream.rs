@@ -5,6 +5,7 @@ use std::io::{self, BufRead};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use jraft_consensus::ids::JobId;
+use jraft_spi::storage::is_disk_full;
 use jraft_spi::{ConfigurationEntry, LogIndex, RaftError, Status, sim_point};
 
 use super::FsmWorker;
@@ -79,7 +80,7 @@ impl FsmWorker {
 }
 
 fn import_error(error: &io::Error) -> Status {
-    let is_full = error.kind() == io::ErrorKind::StorageFull;
+    let is_full = is_disk_full(error);
     let code = if is_full { RaftError::ENOSPC } else { RaftError::EIO };
     Status::new(code, format!("cannot import the database: {error}"))
 }

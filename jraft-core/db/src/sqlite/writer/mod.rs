@@ -29,10 +29,15 @@ use crate::deadline::Deadline;
 /// How many instructions SQLite executes between two checks of the deadline.
 const DEADLINE_CHECK_INTERVAL: i32 = 100;
 
-/// A transaction writes its pages to the log early once it has changed about 8 MiB.
+/// A transaction writes its pages to the log early once it has changed about 8 MiB. Sorting a
+/// table, or undoing its update, must not need memory of that size either. SQLite opens a temporary
+/// file only for a call that changes more than 64 KiB, or sorts more than its cache holds.
 const SETTINGS: &str = "
     PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = ON;
-    PRAGMA cache_spill = 2000; PRAGMA temp_store = MEMORY;";
+    PRAGMA cache_spill = 2000; PRAGMA temp_store = FILE;";
+
+/// A change of this setting deletes the file of the temporary tables.
+const CLOSE_TEMPORARY_DATABASE: &str = "PRAGMA temp_store = MEMORY; PRAGMA temp_store = FILE";
 
 /// Sets `last_insert_rowid()` to -1 and `changes()` to 1. Only a statement can, without unsafe
 /// code.
@@ -171,11 +176,6 @@ impl Writer {
     pub(super) fn start_call(&self, kind: CallKind, time: GroupTime, seed: u128) -> Result<()> {
         if kind != CallKind::Command {
             self.has_changed_settings.set(true);
-            // Sorting a table, or undoing its update, must not need memory of that size. SQLite
-            // reads this setting when a transaction begins, and a migration has one of its own.
-            if self.state.get() == State::Idle {
-                self.execute_unrestricted("PRAGMA temp_store = FILE")?;
-            }
         }
         self.reload_if_needed()?;
         self.begin()?;
@@ -233,10 +233,6 @@ impl Writer {
         if sql::starts_with_any_of(statement, &["reindex", "drop"]) {
             self.index_changes.borrow_mut().push(statement.to_owned());
         }
-        // Sorting for an index must not need memory of its size. This fails only if a migration has
-        // opened the temporary database, and then the setting is already in effect.
-        drop(self.execute_unrestricted("PRAGMA temp_store = FILE"));
-        self.has_changed_settings.set(true);
     }
 
     /// Notes whether the last write has changed rows that SQLite also keeps in memory, and does not
@@ -383,7 +379,7 @@ impl Writer {
         }
         if self.has_changed_settings.take() {
             self.restore_settings()?;
-            self.execute_unrestricted("PRAGMA temp_store = MEMORY")?;
+            self.execute_unrestricted(CLOSE_TEMPORARY_DATABASE)?;
         }
         Ok(())
     }

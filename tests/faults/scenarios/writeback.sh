@@ -1,0 +1,121 @@
+# Lets the writeback of new blocks fail for a moment, as on a thin pool that is full.
+#
+#   writeback [--rounds N] [memory | rows | sqlite] [one | all] [database | everything]
+#
+# The default is 3 rounds of each combination. The pool holds the disks of one member or of all, and
+# on them the database alone, or everything. The state in `memory` tests only the log.
+#
+# Clients write continuously, and overlapping queries keep SQLite's checkpoints incomplete. A member
+# that exits is restarted, as by a supervisor. In each round the pool is full for about 1.5 s. Then:
+# - All members are healthy again, without an operator.
+# - They are also healthy after a remount, which discards the pages that only the cache still had.
+# - Their states are equal, none reports lost or corrupt data, and no acknowledged write is lost.
+#
+# The pool is a tmpfs, and needs 1.5 GB of memory.
+
+require mkfs.ext4 e2fsprogs
+require fstrim util-linux
+[ "$groups" = 1 ] || abort "this scenario supports only one group"
+
+admin() { in_namespace "$client_ns" "$programs/jraft-admin" "$peers" -g counter "$@" 2>&1; }
+count_lines() { cat "$work_dir"/?.err | grep -ciE "$1"; } # PATTERN: counts the matching log lines
+mount_point() { echo "$work_dir/data$1$subdirectory"; } # MEMBER
+
+# The metadata and the journal have their blocks, so that only the data of files is lost.
+create_pool() {
+  local i image
+  mkdir "$work_dir/pool" && mount -t tmpfs -o size=1500M pool "$work_dir/pool" || abort "cannot mount a tmpfs"
+  for i in "${pooled[@]}"; do
+    image=$work_dir/pool/disk$i
+    truncate -s 480M "$image" && mkfs.ext4 -q -m 0 -b 4096 -E lazy_itable_init=0,lazy_journal_init=0 "$image" &&
+      fallocate -l 480M "$image" && mkdir -p "$(mount_point "$i")" && mount -o loop "$image" "$(mount_point "$i")" ||
+      abort "cannot mount a file system"
+    rmdir "$(mount_point "$i")/lost+found"
+  done
+}
+fill_pool() {
+  local i
+  for i in "${pooled[@]}"; do fstrim "$(mount_point "$i")"; done
+  fallocate -l "$(($(df --output=avail -k "$work_dir/pool" | tail -1) - 16384))K" "$work_dir/pool/other"
+  cat /dev/zero >>"$work_dir/pool/other" 2>/dev/null
+}
+remount_pool() {
+  local i
+  for i in "${pooled[@]}"; do
+    retry_for "$grace_seconds" umount "$(mount_point "$i")" && mount -o loop "$work_dir/pool/disk$i" "$(mount_point "$i")" ||
+      abort "cannot mount a file system again"
+  done
+}
+
+restart_exited() { local i; for i in 1 2 3; do kill -0 "${pid[$i]}" 2>/dev/null || start_server "$i"; done; }
+supervise() { local i; for ((i = 0; i < $1; i++)); do restart_exited; sleep 0.1; done; } # TENTHS_OF_SECONDS
+has_recovered() { restart_exited; is_healthy "$peers"; }
+has_equal_states() { is_healthy "$peers" && admin check-hash >"$work_dir/hash.out"; }
+
+query_forever() { # ROWS: reads for a time that grows with this number
+  while [ -d "$work_dir" ] && [ ! -e "$work_dir/done" ]; do
+    admin sql "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < $1) SELECT count(*) FROM n" >/dev/null || sleep 0.1
+  done
+}
+
+run_round() {
+  local signal
+  supervise $((5 + RANDOM % 20))
+  fill_pool
+  supervise $((10 + RANDOM % 10))
+  rm "$work_dir/pool/other"
+  supervise 30
+  check_within 20 "all members recover" has_recovered || return
+  ((RANDOM % 2)) && signal=TERM || signal=KILL
+  { kill -"$signal" "${pid[@]}"; wait "${pid[@]}"; } 2>/dev/null
+  remount_pool
+  restart_all
+  check_within 20 "after SIG$signal and a remount, all members have the same state" has_equal_states
+}
+
+run_case() { # STORE VICTIMS PLACE
+  local round readers=() pooled=(1) subdirectory="" store_option=()
+  [ "$2" = one ] || pooled=(1 2 3)
+  [ "$3" = everything ] || subdirectory=/node/database
+  [ "$1" = memory ] || store_option=(--on-disk="$1")
+  begin_case "$*"
+  set_up_shared_host
+  create_pool
+  start_counter "${store_option[@]}" --set wal_segment_bytes=1048576 --set snapshot_interval_secs=1 --set log_retention_bytes=0 \
+    --set election_timeout_ms=500
+  start_load 16 600000
+  if [ "$1" = sqlite ]; then
+    query_forever 100000 & readers+=($!)
+    query_forever 2000000 & readers+=($!)
+  fi
+  for ((round = 1; round <= rounds; round++)); do
+    [ "$2" = all ] || admin transfer "${host[1]}" >/dev/null # Only the leader runs the queries.
+    run_round || end_job_with_logs
+  done
+  touch "$work_dir/done"
+  [ "${#readers[@]}" = 0 ] || wait "${readers[@]}"
+  stop_load
+  log "  failed fsyncs: $(count_lines 'fsync|persist')"
+  check "the fault has reached a member" "$(count_lines 'os error') > 0"
+  check "no member reports a loss of data" "$(count_lines 'lost (its )?data|data loss|corrupt|malformed|database is lost') == 0"
+  check_counter
+}
+
+rounds=3 stores=(memory rows sqlite) victims=(one all) places=(database everything)
+while [ $# -gt 0 ]; do
+  case $1 in
+    --rounds) rounds=${2:?expected a number} && shift ;;
+    memory | rows | sqlite) stores=("$1") ;;
+    one | all) victims=("$1") ;;
+    database | everything) places=("$1") ;;
+    *) abort "unknown argument: $1" ;;
+  esac
+  shift
+done
+for store in "${stores[@]}"; do
+  for victim in "${victims[@]}"; do
+    for place in "${places[@]}"; do
+      [ "$store $place" = "memory database" ] || run_case "$store" "$victim" "$place"
+    done
+  done
+done
