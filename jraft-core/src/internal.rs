@@ -30,7 +30,7 @@ use crate::backup::{BackupError, Description, Target};
 #[cfg(feature = "wal")]
 pub use crate::backup::{
     download::{Downloaded, Sources, newest_copy},
-    json::decode_json,
+    json::{decode_json, encode_json},
     stopped::{OpenDatabase, StoppedDatabase, StoppedDirectory, StoppedReplica},
     target::Part,
 };

@@ -4,7 +4,7 @@ use std::path::{Component, Path, PathBuf};
 
 use bytes::Bytes;
 use jraft_core::Runtime;
-use jraft_core::internal::{Format, RuntimeExt, decode_json};
+use jraft_core::internal::{Format, RuntimeExt, decode_json, encode_json};
 use jraft_core::storage::{Disk, StorageError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -72,7 +72,7 @@ impl DiskPath {
     /// Replaces the file atomically.
     pub(crate) async fn write_json(&self, value: impl Serialize + Send + 'static) -> Result<()> {
         self.run(move |disk, path| {
-            Ok(disk.replace_file(path, &serde_json::to_vec(&value).map_err(Error::failed)?)?)
+            Ok(disk.replace_file(path, &encode_json(&value).map_err(Error::failed)?)?)
         })
         .await
     }

@@ -6,10 +6,12 @@ use std::{fmt, io};
 use jraft_consensus::peer_reports::versions::FIRST_PROTOCOL_VERSION;
 use jraft_spi::env::Env;
 use jraft_spi::format::Format;
+use jraft_spi::snapshot::TABLE_NAME;
+use jraft_spi::storage::StorageError;
 use serde::{Deserialize, Serialize};
 
 use super::BackupError;
-use super::json::decode_json;
+use super::json::{decode_json, encode_json};
 use crate::command::versions_in;
 use crate::service::Runtime;
 use crate::service::backup_dir::{Disk, with_path};
@@ -19,6 +21,8 @@ use crate::state_machine::LIBRARY_STATE_FILE;
 const MANIFEST: &str = "jraft.manifest.json";
 const FORMAT: Format = Format::new("manifest of a group's backup", 1..=1);
 const MAX_MANIFEST_BYTES: u64 = 1 << 20;
+/// More than the table of a snapshot can take.
+const MAX_TABLE_BYTES: u64 = 1 << 31;
 /// The library's state has its versions within this many bytes.
 const VERSIONS_BYTES: usize = 64;
 
@@ -45,6 +49,14 @@ pub struct Description {
     /// The groups, or the directories of the shards, that were copied without a quorum.
     #[serde(default)]
     pub without_quorum: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Manifest {
+    #[serde(flatten)]
+    description: Description,
+    /// Ties the manifest to its backup, whose table has the checksums of all other files.
+    table_crc32: Option<u32>,
 }
 
 /// Which writes a backup has.
@@ -96,9 +108,10 @@ impl Description {
         Ok(())
     }
 
-    /// Stores this in `dir`, the backup of a group.
+    /// Stores this in `dir`, the backup of a group, which must already have its table.
     pub(super) fn store(self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        let json = serde_json::to_vec_pretty(&self)?;
+        let table_crc32 = Some(table_checksum(disk, dir).map_err(io::Error::other)?);
+        let json = encode_json(&Manifest { description: self, table_crc32 })?;
         disk.replace_file(&dir.join(MANIFEST), &json).map_err(io::Error::other)
     }
 }
@@ -126,18 +139,34 @@ impl fmt::Display for Description {
 /// snapshot or a converted database, which do not record that.
 ///
 /// # Errors
-/// Fails if the record cannot be read, is corrupt, or is from a newer build of jraft.
+/// Fails if the record cannot be read, is corrupt, or is from another backup or a newer build of
+/// jraft.
 pub async fn describe(
     runtime: &Runtime,
     dir: impl Into<PathBuf>,
 ) -> Result<Option<Description>, BackupError> {
-    let path = dir.into().join(MANIFEST);
-    let read = move |disk: &dyn Disk| {
-        if !disk.exists(&path).map_err(|error| with_path(&error, &path))? {
-            return Ok(None);
-        }
-        let json = disk.read_file(&path, MAX_MANIFEST_BYTES)?;
-        Ok(decode_json(&json, &FORMAT).map_err(|error| with_path(&error, &path))?)
-    };
-    runtime.with_disk(read).await?
+    let dir = dir.into();
+    runtime.with_disk(move |disk| read_manifest(disk, &dir)).await?
+}
+
+pub(super) fn read_manifest(
+    disk: &dyn Disk,
+    dir: &Path,
+) -> Result<Option<Description>, BackupError> {
+    let path = dir.join(MANIFEST);
+    if !disk.exists(&path).map_err(|error| with_path(&error, &path))? {
+        return Ok(None);
+    }
+    let json = disk.read_file(&path, MAX_MANIFEST_BYTES)?;
+    let Manifest { description, table_crc32 } =
+        decode_json(&json, &FORMAT).map_err(|error| with_path(&error, &path))?;
+    if table_crc32.is_some() && table_crc32 != Some(table_checksum(disk, dir)?) {
+        let message = format!("{} is from another backup", path.display());
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message).into());
+    }
+    Ok(Some(description))
+}
+
+fn table_checksum(disk: &dyn Disk, dir: &Path) -> Result<u32, StorageError> {
+    Ok(crc32fast::hash(&disk.read_file(&dir.join(TABLE_NAME), MAX_TABLE_BYTES)?))
 }

@@ -98,6 +98,7 @@ pub async fn verify(
             let result = opened.and_then(|input| verify_file(input, file, &on_bytes));
             result.map_err(|error| with_path(&error, &path))?;
         }
+        description::read_manifest(disk, &dir)?;
         Ok(table)
     };
     runtime.with_disk(verify).await?

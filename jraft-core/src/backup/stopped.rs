@@ -378,11 +378,12 @@ impl Target {
             if !replica.is_database_only {
                 replica.write_log(&mut writer, &on_bytes)?;
             }
+            let table = writer.finish(replica.last, name)?;
             if is_whole_backup {
                 description.add_versions(disk, dir)?;
                 description.store(disk, dir)?;
             }
-            writer.finish(replica.last, name)
+            Ok(table)
         })
         .await
     }

@@ -5,6 +5,7 @@
 
 mod archives;
 mod case;
+mod manifests;
 mod migrations;
 mod newer_formats;
 mod recorded;
