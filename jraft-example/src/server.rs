@@ -161,6 +161,8 @@ fn run_boxed(
 async fn serve(args: ServerArgs, mut base: NodeOptions) -> Result<ExitCode, Box<dyn Error>> {
     args.protocol.apply_to(&mut base.runtime);
     let options = args.settings.apply_to(base)?;
+    // A group on SQLite holds five files. The present limit may suffice, so an error is ignored.
+    drop(rlimit::increase_nofile_limit(65_536));
     let out = &mut io::stdout();
     write_banner(&options, out)?;
     out.flush()?;

@@ -20,6 +20,8 @@ use crate::machine::{Cluster, ClusterBuilder};
 use crate::sync::until;
 
 const LOG_LEVELS: [&str; 4] = ["error", "warn", "info", "debug"];
+/// Enough for 1,024 shards on SQLite, although connections may take half.
+const WANTED_OPEN_FILES: u64 = 65_536;
 
 /// Run one machine of a cluster
 ///
@@ -96,6 +98,8 @@ impl MachineArgs {
     /// Applies the arguments to `runtime` and `options`, for a program that does more than
     /// [`run`](Self::run). Also returns the status port, which stays open until it is dropped.
     ///
+    /// This raises the process's soft limit on open files to 65,536, or to the hard limit.
+    ///
     /// # Errors
     /// Fails if an argument is invalid, or if the Raft port would be open to anyone.
     pub async fn builder(
@@ -125,6 +129,8 @@ impl MachineArgs {
             for pair in &self.set {
                 options.set_pair(pair)?;
             }
+            // The present limit may suffice. Otherwise the error of the start names it.
+            drop(rlimit::increase_nofile_limit(WANTED_OPEN_FILES));
 
             if let Some(files) = self.tls_files() {
                 runtime = runtime.tls(files);

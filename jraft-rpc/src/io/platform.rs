@@ -18,6 +18,15 @@ pub(super) fn accept_ipv4(socket: &TcpSocket) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns whether the system has no sockets of the requested family, as when IPv6 is disabled.
+pub(super) fn is_family_unsupported(error: &io::Error) -> bool {
+    #[cfg(unix)]
+    const CODE: i32 = rustix::io::Errno::AFNOSUPPORT.raw_os_error();
+    #[cfg(windows)]
+    const CODE: i32 = 10047; // WSAEAFNOSUPPORT
+    error.raw_os_error() == Some(CODE)
+}
+
 /// Returns how many files and sockets the process may have open, or `None` if there is no limit.
 pub(super) fn open_file_limit() -> Option<usize> {
     #[cfg(unix)]

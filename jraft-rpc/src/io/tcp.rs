@@ -132,7 +132,7 @@ async fn bind_local_addresses(endpoint: &Endpoint) -> io::Result<Vec<TcpListener
                 port = listener.local_addr()?.port();
                 listeners.push(listener);
             }
-            Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
+            Err(error) if is_foreign_address(&error) => {
                 unavailable_ips.push(address.ip().to_string());
             }
             Err(error) => return Err(error),
@@ -145,6 +145,11 @@ async fn bind_local_addresses(endpoint: &Endpoint) -> io::Result<Vec<TcpListener
         )));
     }
     Ok(listeners)
+}
+
+/// Returns whether `error` means that this machine lacks an address, or its whole family.
+fn is_foreign_address(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::AddrNotAvailable || platform::is_family_unsupported(error)
 }
 
 /// Builds an error that explains how to listen behind NAT or in a container.

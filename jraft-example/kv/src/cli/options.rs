@@ -8,7 +8,6 @@ use clap::value_parser;
 use jraft_cluster::cli::{MachineArgs, is_loopback};
 use jraft_core::NodeOptions;
 use jraft_core::members::{Endpoint, ParseError};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::{Result, frontend};
 
@@ -101,7 +100,8 @@ impl ServeArgs {
         }
 
         // Clients must not take the descriptors that the storage needs.
-        let available = raise_file_limit(RESERVED_FILES + u64::from(self.max_clients));
+        let available =
+            rlimit::increase_nofile_limit(RESERVED_FILES + u64::from(self.max_clients))?;
         let max_clients = available.saturating_sub(RESERVED_FILES).min(self.max_clients.into());
         if max_clients == 0 {
             let remedy =
@@ -128,20 +128,6 @@ impl ServeArgs {
             return Err("the password must have 1 to 512 bytes".into());
         }
         Ok(Some(password.to_owned()))
-    }
-}
-
-/// Returns the limit on open files, after trying to raise it to `wanted`.
-fn raise_file_limit(wanted: u64) -> u64 {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let current = current.unwrap_or(u64::MAX);
-    let raised = wanted.min(maximum.unwrap_or(u64::MAX));
-    if raised <= current {
-        return current;
-    }
-    match setrlimit(Resource::Nofile, Rlimit { current: Some(raised), maximum }) {
-        Ok(()) => raised,
-        Err(_) => current,
     }
 }
 
