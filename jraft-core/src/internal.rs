@@ -21,7 +21,7 @@ use jraft_spi::{Status, snapshot::SnapshotTable, storage::StorageError};
 #[cfg(feature = "wal")]
 use jraft_storage::Disk;
 #[cfg(feature = "wal")]
-pub use jraft_storage::{DatabaseDir, MACHINE_FILE, platform};
+pub use jraft_storage::{DatabaseDir, MACHINE_FILE, check_local_path, platform};
 
 use self::health::{ClusterMonitor, ClusterRecords, Inventory, ProcessReport};
 use crate::admin::{CliService, GroupResults};

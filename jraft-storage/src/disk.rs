@@ -9,7 +9,7 @@ use std::fmt;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::hash::BuildHasher;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -552,13 +552,12 @@ const READ_RETRY_DELAYS: [Duration; 4] = [
 /// directory on the path is therefore durable, except possibly the deepest one that exists. For
 /// that reason, every call starts by fsyncing the parent of the deepest existing directory.
 pub(crate) fn create_dir_durable(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
+    check_local_path(dir).map_err(|error| StorageError::Other(error.to_string()))?;
     let mut missing = Vec::new();
     for level in dir.ancestors().filter(|level| !level.as_os_str().is_empty()) {
         if disk.exists(level).context("stat", level)? {
             match disk.sync_dir(parent_dir(level)) {
-                // This process has no permission to read the parent. Assume that another user
-                // created `level`, in which case no earlier call left it unsynced.
-                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+                Err(error) if is_foreign_parent(&error) => {}
                 result => result.context("fsync", parent_dir(level))?,
             }
             break;
@@ -570,6 +569,33 @@ pub(crate) fn create_dir_durable(disk: &dyn Disk, dir: &Path) -> Result<(), Stor
         disk.sync_dir(parent_dir(level)).context("fsync", parent_dir(level))?;
     }
     Ok(())
+}
+
+/// Returns whether the fsync of a directory has failed because this process cannot have created
+/// anything in it: it has no permission to read it, or it is part of a read-only image.
+fn is_foreign_parent(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
+    matches!(error.kind(), PermissionDenied | InvalidInput | ReadOnlyFilesystem)
+}
+
+/// Checks that `path` is meant as a local one.
+///
+/// # Errors
+/// Fails for a URL such as `s3://bucket`, for `host:/path`, for `-`, and for a `~` that no shell has
+/// expanded. Each would create a directory of that name.
+pub fn check_local_path(path: &Path) -> io::Result<()> {
+    let Some(Component::Normal(first)) = path.components().next() else { return Ok(()) };
+    let meaning = match first.as_encoded_bytes() {
+        b"-" => "standard input or output",
+        b"~" => "a home directory that no shell has expanded",
+        [.., b':'] => "a URL or a remote path",
+        _ => return Ok(()),
+    };
+    let path = path.display();
+    let message = format!(
+        "expected a local path, but `{path}` looks like {meaning}; if it is local, write `./{path}`"
+    );
+    Err(io::Error::new(io::ErrorKind::InvalidInput, message))
 }
 
 /// Returns the directory that contains `dir`. Returns `.` for a relative path with one component,
@@ -711,6 +737,28 @@ impl dyn Disk {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Like squashfs and EROFS, procfs fails the fsync of a directory with `EINVAL`.
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn directory_may_be_mounted_into_file_system_without_fsync() {
+        let disk = RealDisk::new();
+        disk.sync_dir(Path::new("/proc/self")).unwrap_err();
+        create_dir_durable(&disk, Path::new("/proc/self/cwd")).unwrap();
+    }
+
+    #[test]
+    fn only_local_paths_become_directories() {
+        let disk = crate::sim_disk::SimDisk::new(0);
+        for path in ["s3://bucket/monday", "file:///tmp/a", "me@host:/backups", "-", "~/backups"] {
+            let error = create_dir_durable(&disk, Path::new(path)).unwrap_err().to_string();
+            assert!(error.contains(&format!("if it is local, write `./{path}`")), "{error}");
+            check_local_path(&Path::new(".").join(path)).unwrap();
+        }
+        for path in ["", "/s3:", "10.0.0.1:8081", "-old", "a/~", "2027-01-04T19:16:26Z"] {
+            check_local_path(Path::new(path)).unwrap();
+        }
+    }
 
     #[test]
     fn reads_write_protected_file() {

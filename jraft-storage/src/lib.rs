@@ -61,7 +61,7 @@ pub use data_dir::MACHINE_FILE;
 pub use data_dir::recover::Restore;
 pub use data_dir::{DataDir, DataDirEngine};
 pub use database_dir::{DatabaseDir, SpillFile};
-pub use disk::{Disk, DiskFile, DiskLock, FileSystemSpace, RealDisk};
+pub use disk::{Disk, DiskFile, DiskLock, FileSystemSpace, RealDisk, check_local_path};
 pub use snapshot::FileSnapshotStorage;
 pub use snapshot::stream::FileStream;
 pub use snapshot::table::encode as encode_table;

@@ -13,6 +13,7 @@ use jraft_core::{Configuration, GroupId, PeerId, Runtime};
 
 use crate::admin::GroupChoice;
 use crate::cluster::ClusterCommand;
+use crate::paths::local_path;
 
 /// How long `reset-peers` waits for a leader. A member with priority 0 campaigns only after about
 /// ten election timeouts.
@@ -180,6 +181,7 @@ pub(crate) enum Command {
     /// Reads every file, and compares its size and checksum with those recorded in the backup.
     VerifyBackup {
         /// The directory that `backup` has written
+        #[arg(value_parser = local_path())]
         dir: PathBuf,
     },
     /// Save a snapshot of each group on one of its members; exit with 1 if a group has none, or
@@ -340,6 +342,7 @@ pub(crate) struct WhyArgs {
     /// Read these flight recorder dumps instead of querying the members. Nodes write dumps to
     /// `recorder/` in their data directory
     #[arg(long, value_name = "FILE", num_args = 1..)]
+    #[arg(value_parser = local_path())]
     pub(crate) file: Vec<PathBuf>,
 }
 

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use crate::admin::Admin;
 use crate::output::{Failure, Output, count_of, list_names};
+use crate::paths::{local_path, saved_in};
 use crate::progress;
 
 pub(crate) const HELP: &str = "\
@@ -48,12 +49,15 @@ const STOPPED_HINT: &str = "The backup may lack acknowledged writes, unless thes
 #[derive(clap::Args, Debug)]
 pub(crate) struct BackupArgs {
     /// A directory that is empty, does not exist, or holds an interrupted backup
+    #[arg(value_parser = local_path())]
     dir: PathBuf,
     /// Read this data directory of a stopped process, in place of PEERS. Can be repeated
     #[arg(long, value_name = "DATA_DIR")]
+    #[arg(value_parser = local_path())]
     pub(crate) from: Vec<PathBuf>,
     /// The `database_dir` of each --from, if the application of a single group sets one
     #[arg(long, value_name = "DIR", requires = "from")]
+    #[arg(value_parser = local_path())]
     database_dir: Vec<PathBuf>,
     #[arg(long, help = WITHOUT_QUORUM, conflicts_with = "from")]
     without_quorum: bool,
@@ -89,7 +93,7 @@ impl Admin {
 
         if self.group.is_none() && data_dir.join(MACHINE_FILE).exists() {
             let info = cluster.backup_stopped(&args.from, &args.dir, open_stopped).await?;
-            return Ok(cluster_output("saved", &info));
+            return Ok(saved_in(&args.dir, cluster_output("saved", &info)));
         }
         self.copy_stopped_group(args, bar).await
     }
@@ -132,7 +136,7 @@ impl Admin {
         }
         let table = target.download_group(&name, members).await?;
         target.complete().await?;
-        let output = self.group_output("saved", &table, &args.dir).await?;
+        let output = saved_in(&args.dir, self.group_output("saved", &table, &args.dir).await?);
         // The backup is complete, and could not be repeated, so no missing process fails it.
         let processes: Vec<_> = inventory.processes.keys().cloned().collect();
         Ok(self.add_coverage(output, &inventory, &processes))
@@ -160,7 +164,7 @@ impl Admin {
         let target = self.create_target(&args.dir, bar).await?;
         let table = target.copy(replica, &Part { group, subdir: None }).await?;
         target.complete().await?;
-        self.group_output("saved", &table, &args.dir).await
+        Ok(saved_in(&args.dir, self.group_output("saved", &table, &args.dir).await?))
     }
 
     /// Reports on the backup of one group in `dir`.
@@ -215,7 +219,7 @@ pub(crate) async fn back_up_cluster(
     } else {
         cluster.backup(dir).await?
     };
-    Ok(cluster_output("saved", &info))
+    Ok(saved_in(dir, cluster_output("saved", &info)))
 }
 
 /// Reports on the backup of a cluster.

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use crate::backup::{WITHOUT_QUORUM, back_up_cluster, cluster_output};
 use crate::output::{Failure, Output, confirm, count_of, join};
+use crate::paths::local_path;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
@@ -59,6 +60,7 @@ pub(crate) enum ClusterCommand {
     /// whose help has the details.
     Backup {
         /// A directory that is empty, does not exist, or holds an interrupted backup
+        #[arg(value_parser = local_path())]
         dir: PathBuf,
         #[arg(long, help = WITHOUT_QUORUM)]
         without_quorum: bool,
@@ -74,6 +76,7 @@ pub(crate) enum ClusterCommand {
     /// restore, or after `recover`. Those shards are then older than the others.
     Restore {
         /// The directory that `backup` has written
+        #[arg(value_parser = local_path())]
         dir: PathBuf,
         #[command(flatten)]
         options: RestoreArgs,
@@ -82,6 +85,7 @@ pub(crate) enum ClusterCommand {
     #[command(long_about = READDRESS)]
     Readdress {
         /// The data directory of one machine
+        #[arg(value_parser = local_path())]
         dir: PathBuf,
         /// The old and the new Raft address of EVERY machine, even if they are equal
         #[arg(required = true, value_name = "OLD=NEW", value_delimiter = ',')]

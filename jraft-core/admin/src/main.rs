@@ -10,6 +10,7 @@ mod commands;
 mod init;
 mod members;
 mod output;
+mod paths;
 mod progress;
 mod reset;
 mod snapshot;

@@ -10,6 +10,7 @@ use jraft_db::sqlite::{FileOptions, backup_to_file, file_to_backup};
 use serde_json::json;
 
 use crate::output::{Failure, Output};
+use crate::paths::{absolute, local_path};
 use crate::progress;
 
 const PROGRESS_TEMPLATE: &str = "{spinner} {msg} {bar:30} {bytes}/{total_bytes}, {elapsed}";
@@ -20,8 +21,10 @@ pub(crate) enum SqliteCommand {
     #[command(long_about = SQLITE_TO_BACKUP)]
     SqliteToBackup {
         /// The SQLite file. It is not changed
+        #[arg(value_parser = local_path())]
         file: PathBuf,
         /// The directory to create
+        #[arg(value_parser = local_path())]
         backup: PathBuf,
         /// The number of the application's migrations that the file already has
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -31,8 +34,10 @@ pub(crate) enum SqliteCommand {
     #[command(long_about = BACKUP_TO_SQLITE)]
     BackupToSqlite {
         /// The backup of a group, or `shard-N` in the backup of a cluster
+        #[arg(value_parser = local_path())]
         backup: PathBuf,
         /// The SQLite file to create
+        #[arg(value_parser = local_path())]
         file: PathBuf,
     },
 }
@@ -68,7 +73,7 @@ fn show_progress(bar: &ProgressBar) -> FileOptions {
 }
 
 fn created(path: &Path, app_version: u32) -> Output {
-    let path = path.display().to_string();
+    let path = absolute(path);
     let text = format!("created {path} with application version {app_version}");
     Output::new(text, json!({ "path": path, "app_version": app_version }))
 }

@@ -604,8 +604,10 @@ fn converts_between_sqlite_file_and_backup_without_peers() {
     source.execute_batch("CREATE TABLE t(a); INSERT INTO t VALUES(42)").unwrap();
 
     assert_eq!(run("sqlite-to-backup source backup --app-version 3").0, 0);
-    let created = "created copy with application version 3\n".to_owned();
-    assert_eq!(run("backup-to-sqlite backup copy"), (0, created));
+    let (exit, text) = run("backup-to-sqlite backup copy");
+    let created =
+        text.strip_prefix("created ").unwrap().strip_suffix(" with application version 3\n");
+    assert!(exit == 0 && Path::new(created.unwrap()).is_absolute(), "{text}");
     let copy = Connection::open(dir.path().join("copy")).unwrap();
     assert_eq!(copy.query_row("SELECT a FROM t", [], |row| row.get::<_, i64>(0)).unwrap(), 42);
 
@@ -632,4 +634,30 @@ fn admin_tool_backs_up_state_machine_and_verifies_it() {
     let (exit, _, error) = admin.run(&["backup", path]);
     assert!(exit == 1 && error.contains("is not empty"), "{error}");
     assert!(verify().status.success());
+}
+
+#[test]
+fn paths_must_be_local() {
+    let dir = tempfile::tempdir().unwrap();
+    for command in [
+        "127.0.0.1:1 backup PATH",
+        "backup out --from PATH",
+        "backup out --from data --database-dir PATH",
+        "verify-backup PATH",
+        "127.0.0.1:1 cluster backup PATH",
+        "127.0.0.1:1 cluster restore PATH",
+        "cluster readdress PATH a:1=b:1",
+        "why --file PATH",
+    ] {
+        for path in ["s3://bucket/monday", "-"] {
+            let command = command.replace("PATH", path);
+            let output = process::run(admin_command().current_dir(&dir).args(command.split(' ')));
+            let error = String::from_utf8(output.stderr).unwrap();
+            assert!(
+                !output.status.success() && error.contains("expected a local path"),
+                "{command}: {error}"
+            );
+        }
+    }
+    assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
 }
