@@ -5,8 +5,8 @@
 # The default is 3 rounds of each combination. The pool holds the disks of one member or of all, and
 # on them the database alone, or everything. The state in `memory` tests only the log.
 #
-# Clients write continuously, and overlapping queries keep SQLite's checkpoints incomplete. A member
-# that exits is restarted, as by a supervisor. In each round the pool is full for about 1.5 s. Then:
+# Clients write continuously, and queries keep some of SQLite's checkpoints incomplete. A member
+# that exits is restarted, as by a supervisor. In each round the pool is full for 1.5 to 3 s. Then:
 # - All members are healthy again, without an operator.
 # - They are also healthy after a remount, which discards the pages that only the cache still had.
 # - Their states are equal, none reports lost or corrupt data, and no acknowledged write is lost.
@@ -52,29 +52,35 @@ supervise() { local i; for ((i = 0; i < $1; i++)); do restart_exited; sleep 0.1;
 has_recovered() { restart_exited; is_healthy "$peers"; }
 has_equal_states() { is_healthy "$peers" && admin check-hash >"$work_dir/hash.out"; }
 
-query_forever() { # ROWS: reads for a time that grows with this number
-  while [ -d "$work_dir" ] && [ ! -e "$work_dir/done" ]; do
-    admin sql "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < $1) SELECT count(*) FROM n" >/dev/null || sleep 0.1
+query_during_load() { # a checkpoint that meets one of these queries is incomplete
+  while kill -0 "$load_pid" 2>/dev/null; do
+    admin sql "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 200000) SELECT count(*) FROM n" >/dev/null || sleep 0.1
   done
 }
 
-run_round() {
+# In the first round, SQLite's write-ahead log still grows, so its own pages are lost. The load then
+# pauses, so that no checkpoint copies them from the cache. Later, those of the database are lost.
+run_round() { # NUMBER
   local signal
-  supervise $((5 + RANDOM % 20))
+  [ "$1" = 1 ] || supervise $((20 + RANDOM % 20))
   fill_pool
-  supervise $((10 + RANDOM % 10))
+  supervise $((15 + RANDOM % 15))
+  [ "$1" != 1 ] || kill -STOP "$load_pid"
   rm "$work_dir/pool/other"
-  supervise 30
+  supervise 10
+  add "$peers" 10000
+  supervise 20
   check_within 20 "all members recover" has_recovered || return
   ((RANDOM % 2)) && signal=TERM || signal=KILL
   { kill -"$signal" "${pid[@]}"; wait "${pid[@]}"; } 2>/dev/null
   remount_pool
   restart_all
+  kill -CONT "$load_pid"
   check_within 20 "after SIG$signal and a remount, all members have the same state" has_equal_states
 }
 
 run_case() { # STORE VICTIMS PLACE
-  local round readers=() pooled=(1) subdirectory="" store_option=()
+  local round reader="" pooled=(1) subdirectory="" store_option=()
   [ "$2" = one ] || pooled=(1 2 3)
   [ "$3" = everything ] || subdirectory=/node/database
   [ "$1" = memory ] || store_option=(--on-disk="$1")
@@ -84,17 +90,13 @@ run_case() { # STORE VICTIMS PLACE
   start_counter "${store_option[@]}" --set wal_segment_bytes=1048576 --set snapshot_interval_secs=1 --set log_retention_bytes=0 \
     --set election_timeout_ms=500
   start_load 16 600000
-  if [ "$1" = sqlite ]; then
-    query_forever 100000 & readers+=($!)
-    query_forever 2000000 & readers+=($!)
-  fi
+  [ "$1" != sqlite ] || { query_during_load & reader=$!; }
   for ((round = 1; round <= rounds; round++)); do
     [ "$2" = all ] || admin transfer "${host[1]}" >/dev/null # Only the leader runs the queries.
-    run_round || end_job_with_logs
+    run_round "$round" || end_job_with_logs
   done
-  touch "$work_dir/done"
-  [ "${#readers[@]}" = 0 ] || wait "${readers[@]}"
   stop_load
+  [ -z "$reader" ] || wait "$reader"
   log "  failed fsyncs: $(count_lines 'fsync|persist')"
   check "the fault has reached a member" "$(count_lines 'os error') > 0"
   check "no member reports a loss of data" "$(count_lines 'lost (its )?data|data loss|corrupt|malformed|database is lost') == 0"
