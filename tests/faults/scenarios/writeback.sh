@@ -80,15 +80,15 @@ run_round() { # NUMBER
 }
 
 run_case() { # STORE VICTIMS PLACE
-  local round reader="" pooled=(1) subdirectory="" store_option=()
+  local round reader="" pooled=(1) subdirectory="" settings=()
   [ "$2" = one ] || pooled=(1 2 3)
   [ "$3" = everything ] || subdirectory=/node/database
-  [ "$1" = memory ] || store_option=(--on-disk="$1")
+  # A log with small segments reuses its blocks, which cannot fail, so the database is hit first.
+  [ "$1" = memory ] || settings=(--on-disk="$1" --set wal_segment_bytes=1048576 --set snapshot_interval_secs=1 --set log_retention_bytes=0)
   begin_case "$*"
   set_up_shared_host
   create_pool
-  start_counter "${store_option[@]}" --set wal_segment_bytes=1048576 --set snapshot_interval_secs=1 --set log_retention_bytes=0 \
-    --set election_timeout_ms=500
+  start_counter "${settings[@]}" --set election_timeout_ms=500
   start_load 16 600000
   [ "$1" != sqlite ] || { query_during_load & reader=$!; }
   for ((round = 1; round <= rounds; round++)); do
@@ -97,8 +97,7 @@ run_case() { # STORE VICTIMS PLACE
   done
   stop_load
   [ -z "$reader" ] || wait "$reader"
-  log "  failed fsyncs: $(count_lines 'fsync|persist')"
-  check "the fault has reached a member" "$(count_lines 'os error') > 0"
+  check "the fault has reached a member" "$(count_lines 'os error (5|28)\)') > 0"
   check "no member reports a loss of data" "$(count_lines 'lost (its )?data|data loss|corrupt|malformed|database is lost') == 0"
   check_counter
 }
