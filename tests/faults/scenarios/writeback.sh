@@ -83,12 +83,13 @@ run_case() { # STORE VICTIMS PLACE
   local round reader="" pooled=(1) subdirectory="" settings=()
   [ "$2" = one ] || pooled=(1 2 3)
   [ "$3" = everything ] || subdirectory=/node/database
-  # A log with small segments reuses its blocks, which cannot fail, so the database is hit first.
-  [ "$1" = memory ] || settings=(--on-disk="$1" --set wal_segment_bytes=1048576 --set snapshot_interval_secs=1 --set log_retention_bytes=0)
+  # Without a database the log is retained, so that its next segments need new blocks.
+  [ "$1" = memory ] || settings=(--on-disk="$1" --set snapshot_interval_secs=1 --set log_retention_bytes=0)
+  settings+=(--set wal_segment_bytes=262144 --set election_timeout_ms=500)
   begin_case "$*"
   set_up_shared_host
   create_pool
-  start_counter "${settings[@]}" --set election_timeout_ms=500
+  start_counter "${settings[@]}"
   start_load 16 600000
   [ "$1" != sqlite ] || { query_during_load & reader=$!; }
   for ((round = 1; round <= rounds; round++)); do
