@@ -31,8 +31,6 @@ env:
   CARGO_TERM_COLOR: always
   # Pinned, so that a Rust release with new lints does not fail unrelated changes.
   RUSTUP_TOOLCHAIN: "1.100"
-  # Must emit a rustdoc JSON format that the pinned cargo-public-api can read.
-  JRAFT_NIGHTLY_TOOLCHAIN: nightly-2026-05-20
   JRAFT_FUZZ_SECONDS: ${{ inputs.fuzz-seconds }}
   JRAFT_SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.sha }}
   STAGE: ${{ inputs.stage }}
@@ -77,9 +75,7 @@ jobs:
             kv-libraries) packages python3-venv ;;
             msrv) toolchain "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" ;;
             promtool) packages prometheus ;;
-            public-api)
-              toolchain "$JRAFT_NIGHTLY_TOOLCHAIN"
-              crate cargo-public-api@0.52.0 ;;
+            public-api) crate cargo-public-api@0.52.0 ;;
             seata)
               packages iproute2 util-linux
               # Ubuntu otherwise denies unprivileged users the use of their own network namespace.

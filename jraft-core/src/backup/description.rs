@@ -42,8 +42,8 @@ pub struct Description {
     /// for a `StateMachine`.
     pub app_version: Option<u32>,
     /// The protocol version of jraft that the data has reached. No older binary can restore it.
-    /// `None` for a `StateMachine`, unless the kind is [`OneInstant`](BackupKind::OneInstant), and
-    /// if the program that took the backup had protocol version 1.
+    /// Only a backup of the kind [`OneInstant`](BackupKind::OneInstant) records it. `None` also for
+    /// a `StateMachine`, and if the program that took the backup had protocol version 1.
     #[serde(default)]
     pub protocol_version: Option<u32>,
     /// The groups, or the directories of the shards, that were copied without a quorum.
