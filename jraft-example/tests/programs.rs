@@ -302,3 +302,17 @@ fn sigterm_shuts_server_down_gracefully() {
     assert!(stdout(&output).ends_with("exiting: SIGTERM\n"), "{}", stdout(&output));
     assert!(!is_listening());
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn server_raises_its_limit_on_open_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data").display().to_string();
+    let me = format!("127.0.0.1:{}", reserve_ports(1).unwrap()[0]);
+    let script = r#"ulimit -Sn 64 && ulimit -Hn 512 && exec "$0" "$@""#;
+    let server = processes::start("sh", &["-c", script, SERVER, &data, "counter", &me, &me]);
+    wait_until("the server to listen", || std::net::TcpStream::connect(&me).is_ok());
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", server.id())).unwrap();
+    let open_files = limits.lines().find_map(|line| line.strip_prefix("Max open files")).unwrap();
+    assert_eq!(open_files.split_whitespace().next(), Some("512"));
+}

@@ -31,6 +31,7 @@ on_each_table!(
     failing_wake_at_shows_in_status,
     timer_fires_without_command_after_restart,
     fault_during_evaluation_halts_only_leader,
+    fault_after_failed_fsync_stops_node,
     failed_replay_names_its_entry,
     data_without_header_is_kept_until_it_can_be_replaced,
     data_without_header_is_cleared_before_log_is_replayed,
@@ -195,6 +196,23 @@ fn fault_during_evaluation_halts_only_leader<S: Table>() {
     let halted = |i| cluster.member(i).node().status().halted;
     assert_contains(halted(0).unwrap().reason, "its database has failed: injected fault");
     assert!(halted(1).is_none() && halted(2).is_none());
+    cluster.start::<Faulty<S>, 1, ORIGINAL>(&[0]);
+    assert_eq!(cluster.keys(), ["a", "b"]);
+}
+
+/// A supervisor restarts a node that has stopped, but not one that has halted.
+fn fault_after_failed_fsync_stops_node<S: Table>() {
+    let mut cluster = Cluster::of_three::<Faulty<S>>();
+    cluster.make_leader(0);
+    cluster.member(0).propose(add("a")).unwrap();
+    let fault = cluster.inject(0, "fsync");
+    cluster.inject(0, "record");
+    cluster.member(1).propose(add("b")).unwrap();
+
+    let error = || cluster.member(0).node().status().error;
+    wait_until(|| error().is_some());
+    assert_contains(error().unwrap(), "injected failure of an fsync");
+    std::fs::remove_file(fault).unwrap();
     cluster.start::<Faulty<S>, 1, ORIGINAL>(&[0]);
     assert_eq!(cluster.keys(), ["a", "b"]);
 }

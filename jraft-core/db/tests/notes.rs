@@ -99,6 +99,7 @@ impl Table for Sqlite {
 ///
 /// - `full`: the next commit or sync finds the disk full.
 /// - `record`: the database fails during the next call of the application, which does not notice.
+/// - `fsync`: every sync fails.
 /// - `replay`: no write of the key `poison` can be replayed.
 /// - `import`: the next import has stored its data, and then finds a resource busy.
 /// - `unread`: an import succeeds without reading its input.
@@ -173,6 +174,9 @@ impl<S: Table> Store for Faulty<S> {
 
     fn sync(&self) -> io::Result<()> {
         self.fail_once("full", io::ErrorKind::StorageFull)?;
+        if self.has_fault("fsync") {
+            return Err(io::Error::other("injected failure of an fsync"));
+        }
         self.store.sync()
     }
 

@@ -185,7 +185,7 @@ impl<A: Application> AppHandle<A> {
     /// counter.propose(300).await?;
     /// let error = counter.try_read(|counter| u8::try_from(counter.0)).await.unwrap_err();
     /// assert_eq!(error.http_status(), 500);
-    /// assert!(error.to_string().contains(&u8::try_from(300).unwrap_err().to_string()));
+    /// assert!(error.to_string().contains(&u8::try_from(300_i64).unwrap_err().to_string()));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
     /// ```

@@ -247,6 +247,14 @@ mod tests {
         });
     }
 
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn address_of_disabled_family_is_skipped_but_not_one_in_use() {
+        use rustix::io::Errno;
+        assert!(is_foreign_address(&Errno::AFNOSUPPORT.into()));
+        assert!(!is_foreign_address(&Errno::ADDRINUSE.into()));
+    }
+
     #[cfg(unix)] // Windows has no limit on open files.
     #[test]
     fn connections_may_use_half_of_the_soft_open_file_limit() {
