@@ -82,15 +82,17 @@ fn build(dir: &Path, changes: &[(&str, &str)]) -> [PathBuf; 2] {
         let message: Value = serde_json::from_str(line).unwrap();
         let name = message["target"]["name"].as_str().unwrap_or_default();
         let files = message["filenames"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        let library = files.clone().find(|file| file.ends_with(".rlib"));
         if name == "locks" {
             example = files.map(PathBuf::from).next();
-        } else if let Some(library) = library
-            && ["axum", "jraft_core", "serde", "tokio"].contains(&name)
-        {
-            compiler.arg("--extern").arg(format!("{name}={library}"));
-            let dir = Path::new(library).parent().unwrap();
+            continue;
+        }
+        // Cargo builds each crate in a directory of its own, with its metadata in a separate file.
+        for file in files {
+            let dir = Path::new(file).parent().unwrap();
             compiler.arg("-L").arg(format!("dependency={}", dir.display()));
+            if ["axum", "jraft_core", "serde", "tokio"].contains(&name) {
+                compiler.arg("--extern").arg(format!("{name}={file}"));
+            }
         }
     }
     let compiler_output = run(&mut compiler);
