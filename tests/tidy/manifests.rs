@@ -59,8 +59,11 @@ fn workspace_overrides(files: &[Source]) -> Vec<String> {
                 line.contains(" = ") && !line.starts_with('#') && !line.contains("workspace = true")
             });
             let overrides = overrides.filter(|line| !line.ends_with(".workspace = true"));
-            // A package's tests depend on itself to enable a feature, or on the package around it.
-            let overrides = overrides.filter(|line| !line.contains("path = \"."));
+            // A package depends on itself to enable a feature in its own tests.
+            let overrides = overrides.filter(|line| !line.contains("path = \".\""));
+            // The tests of the VFS need the store around it, and a version would form a cycle.
+            let overrides =
+                overrides.filter(|line| !line.starts_with("jraft-db = { path = \"..\","));
             findings.extend(overrides.map(|line| {
                 format!("{}: does not inherit the workspace version: {line}", file.path)
             }));
