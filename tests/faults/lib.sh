@@ -211,6 +211,7 @@ current_leader() { # prints the member number of the leader of the latest term, 
   [ -n "$line" ] && ! grep -q "leader (term $term) to" <<<"$changes" && echo "${line% *}"
 }
 highest_term() { grep -ho '(term [0-9]*)' "$work_dir"/?.err | tr -dc '0-9\n' | sort -n | tail -1; }
+count_lines() { cat "$work_dir"/?.err | grep -ciE "$1"; } # PATTERN: counts the matching log lines
 count_step_downs() { cat "$work_dir"/${1:-?}.err | grep -c 'role changed from leader '; } # [MEMBER]
 applied() { # [MEMBER]: prints its applied entry count, or the maximum over all members
   tail -qn 200 "$work_dir"/${1:-?}.err | grep -o ' applied: [0-9]*' | awk '$2 > max {max = $2} END {print max + 0}'
@@ -324,8 +325,10 @@ check_counter() {
   check "no acknowledged write is lost" "$lost == 0"
   check "no write is applied twice" "$duplicated == 0"
 }
+admin() { in_namespace "$client_ns" "$programs/jraft-admin" "$peers" -g counter "$@" 2>&1; } # COMMAND ...
 admin_all() { in_namespace "$client_ns" "$programs/jraft-admin" --all "$@"; } # PEERS COMMAND ...
 is_healthy() { admin_all "$1" status >"$work_dir/status.out" 2>&1; } # PEERS: succeeds if every member of every group is healthy
+has_equal_states() { is_healthy "$peers" && admin check-hash >"$work_dir/hash.out"; }
 
 # The scenario must define `inject_fault` and `remove_fault`. The arguments are passed to
 # `check_cause`.

@@ -17,8 +17,6 @@
 require python3 python3
 [ "$groups" = 1 ] || abort "this scenario supports only one group"
 
-admin() { in_namespace "$client_ns" "$programs/jraft-admin" "$peers" -g counter "$@" 2>&1; }
-count_lines() { cat "$work_dir"/?.err | grep -ciE "$1"; } # PATTERN: counts the matching log lines
 random_pause() { sleep "0.$((RANDOM % 10))$((RANDOM % 10))"; }
 restart() { local i; for i in "$@"; do start_server "$i" $( ((RANDOM % 2)) && echo --set snapshot_interval_secs=3600); done; } # MEMBER...
 stop_all() { kill -TERM "${pid[@]}"; wait "${pid[@]}"; }
@@ -36,10 +34,9 @@ check_writes() {
   check "the replies are the numbers from 1 to $acked" \
     "$(load_field reply_sum) == $acked * ($acked + 1) / 2 && $(load_field non_monotonic) == 0"
   check_counter
-  check_within 20 "all members have the same rows" has_equal_rows
+  check_within 20 "all members have the same rows" has_equal_states
   log "  snapshots installed: $(count_lines 'installed snapshot')"
 }
-has_equal_rows() { is_healthy "$peers" && admin check-hash >"$work_dir/hash.out"; }
 check_no_data_loss() { check "no member reports a loss of data" "$(count_lines 'lost (its )?data|data loss|corrupt|database is lost') == 0"; }
 
 case_kill() {
@@ -90,7 +87,7 @@ case_lost() {
   check_within 20 "the wiped member is repaired" is_healthy "$peers"
   # A member that has applied nothing since its snapshot would rebuild its database from that. Each
   # member applies the entry of the hash check, and therefore saves a checkpoint when it stops.
-  check_within 20 "all members have the same rows" has_equal_rows
+  check_within 20 "all members have the same rows" has_equal_states
   stop_all
   for i in 1 2 3; do mv "$work_dir/data$i"/{node/database,aside}; done
   restart 1 2 3
@@ -134,7 +131,7 @@ case_backup() {
   check "a restart with the same option is rejected" "$status == 1 && $(count_lines 'nothing was restored') == 1"
   restart_all
   check "a restart without it keeps later writes" "$(client "$peers" get) + 0 == $restored + 1"
-  check_within 20 "all members have the same rows" has_equal_rows
+  check_within 20 "all members have the same rows" has_equal_states
 }
 fill_disk() { cat /dev/zero >>"$work_dir/data$1/other" 2>/dev/null; } # MEMBER
 rejects_writes() { ! add "$peers" 2000 && grep -q ENOSPC "$work_dir/client.err"; }

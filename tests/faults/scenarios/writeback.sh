@@ -17,8 +17,6 @@ require mkfs.ext4 e2fsprogs
 require fstrim util-linux
 [ "$groups" = 1 ] || abort "this scenario supports only one group"
 
-admin() { in_namespace "$client_ns" "$programs/jraft-admin" "$peers" -g counter "$@" 2>&1; }
-count_lines() { cat "$work_dir"/?.err | grep -ciE "$1"; } # PATTERN: counts the matching log lines
 mount_point() { echo "$work_dir/data$1$subdirectory"; } # MEMBER
 
 # The metadata and the journal have their blocks, so that only the data of files is lost.
@@ -50,7 +48,6 @@ remount_pool() {
 restart_exited() { local i; for i in 1 2 3; do kill -0 "${pid[$i]}" 2>/dev/null || start_server "$i"; done; }
 supervise() { local i; for ((i = 0; i < $1; i++)); do restart_exited; sleep 0.1; done; } # TENTHS_OF_SECONDS
 has_recovered() { restart_exited; is_healthy "$peers"; }
-has_equal_states() { is_healthy "$peers" && admin check-hash >"$work_dir/hash.out"; }
 
 query_during_load() { # a checkpoint that meets one of these queries is incomplete
   while kill -0 "$load_pid" 2>/dev/null; do
