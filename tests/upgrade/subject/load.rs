@@ -1,4 +1,4 @@
-//! Writes and reads through a remote client until it is told to stop, and accepts no error.
+//! Generates reads and writes through a remote client until shutdown. Any error fails the run.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};

@@ -123,7 +123,8 @@ async fn run_client(world: &World) -> Vec<i64> {
     let runtime = world.runtime().build().unwrap();
     let sums = add_to_all(&ClusterClient::connect_with(&runtime, FIRST).await.unwrap()).await;
     let status = Admin::new(&runtime, FIRST).unwrap().status().await.unwrap();
-    assert_eq!(status.groups.iter().filter(|it| it.leader.is_some()).count(), 4);
+    let groups_with_leader = status.groups.iter().filter(|group| group.leader.is_some());
+    assert_eq!(groups_with_leader.count(), 4);
     sums
 }
 
