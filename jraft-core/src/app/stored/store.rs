@@ -53,8 +53,15 @@ const NO_SQL: &str = "the store of this group does not support SQL";
 /// [`io::ErrorKind::QuotaExceeded`] for a full disk, and [`io::ErrorKind::ResourceBusy`] for any
 /// other error that passes by itself, such as a lack of file descriptors. The library then waits,
 /// and repeats the call or the whole transaction. Only a call of the application that fills the
-/// leader's disk fails instead. Any other error stops the member from applying commands until it
-/// restarts.
+/// leader's disk fails instead. Any other error, except corruption, stops the member from applying
+/// commands until it restarts.
+///
+/// # Corruption
+/// Any method but `open` reports a corrupt database with [`io::ErrorKind::InvalidData`]. That fails
+/// only the call, so keep the rest of the data available, and delete nothing. If another member is
+/// intact, the library then replaces the data, with [`clear`](Self::clear) and
+/// [`import`](Self::import). Both must work whatever is corrupt. A member that cannot store a
+/// committed entry halts until that repair.
 pub trait Store: Send + Sync + 'static {
     /// What the application writes through. It sees its own writes. Dropping it rolls it back.
     type Transaction;
@@ -65,9 +72,10 @@ pub trait Store: Send + Sync + 'static {
     /// Opens the store, or creates an empty one. Its files belong in [`Location::dir`].
     ///
     /// # Errors
-    /// Fails if the database is corrupt, or another process uses it. Must also fail if the store
-    /// did not create the files that it finds, because the library clears a store without a header
-    /// before it writes to it.
+    /// Fails if another process uses the database. Must also fail if the store did not create the
+    /// files that it finds, because the library clears a store without a header before it writes to
+    /// it. An error keeps the member from starting. To have a database repaired that is too corrupt
+    /// to open, succeed, and fail in [`header`](Self::header).
     fn open(location: &Location) -> io::Result<Self>
     where
         Self: Sized;
@@ -140,8 +148,7 @@ pub trait Store: Send + Sync + 'static {
     /// of the format, and keep it stable, for backups and rolling upgrades. `output` is buffered.
     ///
     /// # Errors
-    /// Fails on an I/O error. [`io::ErrorKind::InvalidData`] means that the database is corrupt,
-    /// and stops the node.
+    /// Fails on an I/O error, or if the database is corrupt.
     fn export(view: &Self::View, output: &mut dyn Write) -> io::Result<()>
     where
         Self: Sized;
@@ -185,7 +192,7 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     /// After a full disk or a [transient error](crate::store::is_transient_error), the next call
-    /// is the retry. Any other error stops the node.
+    /// is the retry. Any other error, except corruption, stops the node.
     fn maintain(&self) -> io::Result<()> {
         Ok(())
     }
@@ -200,11 +207,24 @@ pub trait Store: Send + Sync + 'static {
         Box::new(|| {})
     }
 
+    /// Called after the application has read `view`. An error replaces the result of that read. The
+    /// default never fails.
+    ///
+    /// # Errors
+    /// Fails if the read has met corruption, even if the application has ignored that.
+    fn end_read(_view: &Self::View) -> io::Result<()>
+    where
+        Self: Sized,
+    {
+        Ok(())
+    }
+
     /// Checks what an [`export`](Self::export) does not read, such as indexes. Called in the
-    /// background for each hash check. The default checks nothing.
+    /// background for each hash check, and before this member repairs a corrupt one. The default
+    /// checks nothing.
     ///
     /// All members run this at the same entry. If they could all find the same thing, report it in
-    /// [`problems`](Self::problems), because an error would stop the whole group.
+    /// [`problems`](Self::problems), because an error would mark all of them as corrupt.
     ///
     /// # Errors
     /// Fails like `export`.
