@@ -35,6 +35,7 @@ const REPORT: MemberReport = MemberReport {
     lost_checkpoint: Some(LogIndex(4000)),
     fitness: Some(Fitness { unreachable_voters: 0b101, quorum_round_trip_ms: 80, write_ms: 7 }),
     is_quarantined: true,
+    is_corrupt: true,
 };
 
 /// Returns the encoded content of a request with these versions, and the versions decoded from it.
@@ -106,6 +107,7 @@ fn heartbeats_carry_health_of_peer() {
         let request = RaftRequest::AppendEntries(AppendEntriesRequest {
             is_peer_unhealthy,
             is_voter_of_other_history: is_peer_unhealthy,
+            offers_repair: is_peer_unhealthy,
             commit_latency_ms,
             ..heartbeat
         });
@@ -118,6 +120,7 @@ fn heartbeats_carry_health_of_peer() {
         let by_schema = jraft_spi::pb::AppendEntriesRequest::decode(frame.content).unwrap();
         assert_eq!(by_schema.peer_unhealthy, is_peer_unhealthy.then_some(true));
         assert_eq!(by_schema.voter_of_other_history, by_schema.peer_unhealthy);
+        assert_eq!(by_schema.offers_repair, by_schema.peer_unhealthy);
         assert_eq!(by_schema.commit_latency_ms.unwrap_or(0), commit_latency_ms);
     }
 }
@@ -188,6 +191,7 @@ fn clamps_out_of_range_values() {
         is_low_on_space: false,
         fitness: None,
         is_quarantined: false,
+        is_corrupt: false,
         lost_checkpoint: None,
     };
     let (_, decoded) = round_trip_response(extreme_report);

@@ -89,6 +89,9 @@ impl NodeState {
             Event::ExportFailed(status) => self.on_export_failed(status, step),
 
             Event::Halted(halted) => self.on_halted(halted, step),
+            Event::DatabaseCorrupt(description) => self.on_database_corrupt(description, step),
+            Event::DatabaseChecked(term, result) => self.on_database_checked(term, result, step),
+            Event::DatabaseReplaced => self.on_database_replaced(),
             Event::Applied(applied_hash) => self.health.applied_hashes.add(applied_hash),
             Event::StuckCall(call) => self.on_stuck_call(call, step),
             Event::CallReturned => self.health.fsm.on_call_returned(),
@@ -249,7 +252,7 @@ impl NodeState {
         // commits. The follower therefore evicts its durable entries, which can be read back from
         // disk. A leader keeps its uncommitted entries in memory, so that a full budget applies
         // backpressure to proposals.
-        let is_idle = applied >= self.committed() || self.data.lost_database.is_some();
+        let is_idle = applied >= self.committed() || self.awaits_database();
         let waits_for_commit = is_idle && self.leadership.is_none();
         if waits_for_commit && self.is_log_full() {
             self.log.evict_from_memory(self.log.durable());

@@ -148,6 +148,9 @@ pub enum Effect {
     LoadSnapshot(JobId),
     /// Lets the state machine replace its database with the one that this job is downloading.
     ImportDatabase(JobId),
+    /// Reads the whole database of the leader of this term. Completes with
+    /// `Event::DatabaseChecked`.
+    CheckDatabase(Term),
     /// Cancels a download, or a save that still waits for a slot. A save that has started
     /// continues.
     CancelSnapshot(JobId),
@@ -255,6 +258,7 @@ impl Effect {
             | Self::ReserveFetchSlot { .. }
             | Self::LoadSnapshot(_)
             | Self::ImportDatabase(_)
+            | Self::CheckDatabase(_)
             | Self::CancelSnapshot(_)
             | Self::Snapshot(..) => ("before snapshot effect", "after snapshot effect"),
             Self::RespondSnapshot { .. } => ("before respond snapshot", "after respond snapshot"),

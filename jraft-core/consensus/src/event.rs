@@ -125,6 +125,12 @@ pub enum Event {
     // The state machine.
     /// The state machine has failed to apply an entry, and applies no more until a restart.
     Halted(Halted),
+    /// The database has the bad page that this describes.
+    DatabaseCorrupt(String),
+    /// Completes `Effect::CheckDatabase`.
+    DatabaseChecked(Term, Result<(), Status>),
+    /// The state machine has loaded a snapshot into its database, and runs even if it had halted.
+    DatabaseReplaced,
     /// The state machine worker reports a running hash of the applied entries. The leader compares
     /// the members' hashes to detect diverging logs.
     Applied(AppliedHash),

@@ -47,6 +47,8 @@ pub(crate) struct Leadership {
     pub(crate) ballot_box: BallotBox,
     /// Whether entries are being computed that a leadership transfer would discard.
     pub(crate) is_preparing_entries: bool,
+    /// Whether `Effect::CheckDatabase` has yet to complete.
+    pub(crate) is_checking_database: bool,
     /// The index of this leader's first entry. Set to `None` when that entry commits and the state
     /// machine is notified of the leadership.
     uncommitted_first_own_index: Option<LogIndex>,
@@ -121,6 +123,7 @@ impl Leadership {
             ballot_box: BallotBox::new(last_index.next()),
             uncommitted_first_own_index: Some(last_index.next()),
             is_preparing_entries: false,
+            is_checking_database: false,
             pending_commit_broadcast: None,
             reads: VecDeque::new(),
             transfer: None,

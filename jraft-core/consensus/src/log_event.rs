@@ -17,6 +17,7 @@ use super::election::trace::ElectionEvent;
 use super::health::PeerHealthSummary;
 use super::health::log_hash_check::HashMismatch;
 use super::reason::{Reason, error_suffix};
+use super::recovery::corrupt_database::CORRUPTION_ADVICE;
 use super::recovery::history_id::HistoryMismatch;
 use crate::node_status::{Halted, Role};
 
@@ -172,6 +173,14 @@ pub enum LogEvent {
         .0.reason.message()
     )]
     Halted(Halted),
+    /// The state machine halted while its database is corrupt.
+    #[error(
+        "{}. Until it is repaired, this member still votes and stores entries, but serves no reads",
+        .0.reason.message()
+    )]
+    HaltedUntilRepair(Halted),
+    #[error("the database is corrupt: {0}. {CORRUPTION_ADVICE}")]
+    DatabaseCorrupt(String),
     #[error("{0} {1}. See docs/tasks/state-divergence.md")]
     LogHashMismatch(PeerId, HashMismatch),
     #[error("node failed and stopped participating")]
@@ -325,7 +334,11 @@ impl LogEvent {
             | Self::SnapshotFetching { .. }
             | Self::SnapshotInstalled(_)
             | Self::SnapshotSent { .. } => Level::Info,
-            Self::NodeFailed(_) | Self::Halted(_) | Self::LogHashMismatch(..) => Level::Error,
+            Self::NodeFailed(_)
+            | Self::Halted(_)
+            | Self::HaltedUntilRepair(_)
+            | Self::DatabaseCorrupt(_)
+            | Self::LogHashMismatch(..) => Level::Error,
             _ => Level::Warning,
         }
     }

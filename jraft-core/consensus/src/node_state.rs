@@ -27,7 +27,6 @@ use super::peer_reports::SharedState;
 use super::read::ReadState;
 use super::reason::Reason;
 use super::recovery::DataState;
-use super::recovery::lost_database::LostDatabase;
 use super::replication::PersistState;
 use super::setup::{Setup, Timing};
 use super::snapshot::{InterruptedInstall, OpenedSnapshot, Snapshots};
@@ -89,7 +88,8 @@ impl NodeState {
         let directory_id = recovered.incarnation;
         let is_opened = snapshot.database.is_some();
         assert_eq!(is_opened, setup.has_database(), "exactly a `StoredApp` must have a database");
-        let lost_database = snapshot.lost_database().map(LostDatabase::AtStartup);
+        let database_state = snapshot.database.as_ref().map(|database| &database.state);
+        let data = DataState::new(&meta, directory_id, database_state);
 
         let mut interrupted_install =
             snapshot.is_install_interrupted.then_some(InterruptedInstall::LogMatches);
@@ -117,7 +117,7 @@ impl NodeState {
                 join_problem: None,
                 is_join_refused: false,
             },
-            data: DataState::new(&meta, directory_id, lost_database),
+            data,
             shared: SharedState::default(),
             read: ReadState::new(meta.longest_lease_ms, now),
             snapshots: Snapshots::new(snapshot, retention, interrupted_install, now),
@@ -302,7 +302,7 @@ impl NodeState {
     /// entries that the log lacks, which could not be distinguished from a lost log. Without
     /// its database, a node has no state to which it could apply entries.
     pub(super) fn committable(&self, index: LogIndex) -> LogIndex {
-        if self.data.lost_database.is_some() {
+        if self.awaits_database() {
             return index.min(self.committed());
         }
         if self.has_database() { index.min(self.log.durable()) } else { index }

@@ -162,6 +162,7 @@ impl NodeState {
     /// Clears the known leader. Notifies the state machine if this node was following it.
     pub(super) fn forget_leader(&mut self, reason: &Reason, step: &mut Step) {
         self.reject_reads(reason, step);
+        self.set_repair_offered(false);
         let Some(leader) = self.leader.take() else { return };
         if self.role.is_leader_like() {
             return;

@@ -3,6 +3,8 @@
 
 mod backups;
 mod bank;
+mod corruption;
+mod damage;
 mod descriptors;
 mod failures;
 mod groups;

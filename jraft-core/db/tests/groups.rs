@@ -336,7 +336,7 @@ fn exports_disk_space_as_metrics() {
 }
 
 #[test]
-fn corruption_that_export_finds_stops_node() {
+fn corruption_that_backup_finds_fails_it_and_is_reported() {
     let dir = tempdir().unwrap();
     let runtime = runtime(&Network::new(), /* is_low_on_space */ false);
     let service = start::<Text<OnSqlite>>(single(&dir).runtime(&runtime));
@@ -345,11 +345,8 @@ fn corruption_that_export_finds_stops_node() {
     let file =
         fs::File::options().write(true).open(dir.path().join("database/groups/g/state.sqlite"));
     file.unwrap().write_at(1 << 20, &vec![0xff; 1 << 20]).unwrap();
-    assert_contains(back_up(&runtime, "a:1", tempdir().unwrap().path()).unwrap_err(), "malformed");
-    wait_until(|| service.node().status().error.is_some());
-
-    // A backup that is retried after the failure ends with this error.
-    let cli = CliService::new(&runtime);
-    let leader = block_on(cli.get_leader(service.node().group(), &"a:1".parse().unwrap()));
-    assert_contains(leader.unwrap_err(), "malformed");
+    let error = back_up(&runtime, "a:1", tempdir().unwrap().path()).unwrap_err();
+    assert_contains(error, "wrong checksum");
+    wait_until(|| !service.node().report().database_problems.is_empty());
+    assert!(service.node().is_leader());
 }

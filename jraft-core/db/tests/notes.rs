@@ -52,6 +52,9 @@ pub(crate) trait Table: Store + Sized {
     fn get(db: &Self::Transaction, key: &str) -> Result<Option<String>, ApplyError>;
 
     fn contents(db: &Self::View) -> Contents;
+
+    /// Returns `None` after an error too.
+    fn get_ignoring_errors(db: &Self::View, key: &str) -> Option<String>;
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -70,6 +73,10 @@ impl Table for Rows {
 
     fn contents(db: &rows::View) -> Contents {
         db.prefix([]).map(Result::unwrap).map(|(key, value)| (text(&key), text(&value))).collect()
+    }
+
+    fn get_ignoring_errors(db: &rows::View, key: &str) -> Option<String> {
+        Some(text(&db.get(key).ok()??))
     }
 }
 
@@ -92,6 +99,10 @@ impl Table for Sqlite {
         let mut statement = db.prepare("SELECT key, value FROM notes").unwrap();
         let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?))).unwrap();
         rows.map(Result::unwrap).collect()
+    }
+
+    fn get_ignoring_errors(db: &sqlite::View, key: &str) -> Option<String> {
+        db.query_row("SELECT value FROM notes WHERE key = ?1", [key], |row| row.get(0)).ok()
     }
 }
 
@@ -213,6 +224,10 @@ impl<S: Table> Table for Faulty<S> {
 
     fn contents(db: &S::View) -> Contents {
         S::contents(db)
+    }
+
+    fn get_ignoring_errors(db: &S::View, key: &str) -> Option<String> {
+        S::get_ignoring_errors(db, key)
     }
 }
 
@@ -399,7 +414,7 @@ impl Api for NotesApi {
 }
 
 /// A running member, whatever its store and its release.
-pub(crate) trait Member {
+pub(crate) trait Member: Sync {
     fn node(&self) -> &Node;
     fn version(&self) -> u32;
     fn new_request_id(&self) -> RequestId;
@@ -408,6 +423,9 @@ pub(crate) trait Member {
     fn propose_once(&self, id: RequestId, command: Command) -> Result<u64, Error>;
     fn read(&self) -> Result<Contents, Rejection>;
     fn read_local(&self) -> Result<Contents, Rejection>;
+    fn get(&self, key: &'static str) -> Result<Option<String>, Rejection>;
+    /// Waits until `trigger` has a value, and `key` has none.
+    fn wait_for_absence(&self, trigger: &'static str, key: &'static str) -> Result<(), Rejection>;
     fn serve_clients(&self);
 
     fn propose(&self, command: Command) -> Result<u64, Error> {
@@ -452,6 +470,17 @@ impl<S: Table, const V: u32, const RELEASE: u8> Member for Running<S, V, RELEASE
 
     fn read_local(&self) -> Result<Contents, Rejection> {
         block_on(self.0.handle().read_local(S::contents))
+    }
+
+    fn get(&self, key: &'static str) -> Result<Option<String>, Rejection> {
+        block_on(self.0.handle().read(|db| S::get_ignoring_errors(db, key)))
+    }
+
+    fn wait_for_absence(&self, trigger: &'static str, key: &'static str) -> Result<(), Rejection> {
+        block_on(self.0.handle().wait_for(move |db| {
+            S::get_ignoring_errors(db, trigger)?;
+            S::get_ignoring_errors(db, key).is_none().then_some(())
+        }))
     }
 
     fn serve_clients(&self) {

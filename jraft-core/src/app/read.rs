@@ -33,6 +33,9 @@ pub(super) struct Permits {
 /// that is half loaded.
 type OpenView<V> = Arc<dyn Fn() -> Result<(V, Interrupt), Status> + Send + Sync>;
 
+/// Fails if the result of a read of this view must not be used.
+type EndRead<V> = fn(&V) -> Result<(), Status>;
+
 /// Makes the current and all later operations of one view fail. It is called from another thread,
 /// possibly after the view has been dropped, and must then have no effect. It must not block.
 #[cfg_attr(not(feature = "wal"), allow(unreachable_pub, reason = "a store needs a directory"))]
@@ -87,6 +90,7 @@ pub(super) enum Reader<V> {
     Memory(State<V>),
     Database {
         open_view: OpenView<V>,
+        end_read: EndRead<V>,
         permits: Arc<Permits>,
         /// Whether the database had a schema when it was opened. A local read must not wait for a
         /// leader, and after a crash the version in the log is unknown until there is one.
@@ -98,8 +102,9 @@ impl<V> Clone for Reader<V> {
     fn clone(&self) -> Self {
         match self {
             Self::Memory(state) => Self::Memory(state.clone()),
-            Self::Database { open_view, permits, was_migrated } => Self::Database {
+            Self::Database { open_view, end_read, permits, was_migrated } => Self::Database {
                 open_view: Arc::clone(open_view),
+                end_read: *end_read,
                 permits: Arc::clone(permits),
                 was_migrated: Arc::clone(was_migrated),
             },
@@ -112,12 +117,20 @@ impl<V> Reader<V> {
     pub(super) fn database(
         was_migrated: Arc<AtomicBool>,
         open: impl Fn() -> Result<(V, Interrupt), Status> + Send + Sync + 'static,
+        end_read: EndRead<V>,
     ) -> Self {
         let permits = Arc::new(Permits {
             callers: Arc::new(Semaphore::new(MAX_DATABASE_READS)),
             watch_batches: Arc::new(Semaphore::new(MAX_WATCH_BATCHES)),
         });
-        Self::Database { open_view: Arc::new(open), permits, was_migrated }
+        Self::Database { open_view: Arc::new(open), end_read, permits, was_migrated }
+    }
+
+    pub(super) fn end_read(&self) -> EndRead<V> {
+        match self {
+            Self::Memory(_) => |_| Ok(()),
+            Self::Database { end_read, .. } => *end_read,
+        }
     }
 
     /// Fails with `EINVAL` if the calling thread has locked the state.
@@ -150,8 +163,8 @@ impl<A: Application> AppHandle<A> {
     /// # Errors
     /// Returns a [`Rejection`] if no leader is found within `request_timeout_ms`; if this node has
     /// failed, is shutting down or is not a member; if its state machine has
-    /// [halted](crate::status::NodeStatus::halted); or if called from within `apply` or
-    /// another read.
+    /// [halted](crate::status::NodeStatus::halted); if `f` meets a corrupt page of a database; or if
+    /// called from within `apply` or another read.
     ///
     /// # Cancel safety
     /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it. If
@@ -304,7 +317,7 @@ impl<A: Application> AppHandle<A> {
     ) -> Result<T, Rejection> {
         let shared = self.node().inner();
         let (open_view, permits, was_migrated) = match &self.reader {
-            Reader::Database { open_view, permits, was_migrated } => {
+            Reader::Database { open_view, permits, was_migrated, .. } => {
                 (open_view, permits, was_migrated)
             }
             Reader::Memory(state) => {
@@ -324,6 +337,16 @@ impl<A: Application> AppHandle<A> {
         let permit = self.read_permit(permits, kind).await?;
 
         let open_view = Arc::clone(open_view);
+        let end_read = self.reader.end_read();
+        let f = move |view: &A::View| {
+            let value = f(view);
+            // A batch checks the view after each watch, so that a bad page fails only that one.
+            if matches!(kind, ReadKind::WatchBatch) {
+                Ok(value)
+            } else {
+                end_read(view).map(|()| value)
+            }
+        };
         let spawner = Arc::clone(&shared.env.spawn);
         let (sender, receiver) = oneshot::channel();
         let cancellation = Arc::new(Cancellation::default());
@@ -347,7 +370,9 @@ impl<A: Application> AppHandle<A> {
         // Awaiting the start as well would wake the caller twice.
         let started = shared.query_when_applied(index, shared.read_limit(), start);
         match receiver.await {
-            Ok(result) => Ok(result.unwrap_or_else(|panic| resume_unwind(panic))),
+            Ok(result) => {
+                result.unwrap_or_else(|panic| resume_unwind(panic)).map_err(Rejection::Failed)
+            }
             Err(_) => {
                 started.result().await?;
                 Err(rejection::shutting_down())

@@ -132,6 +132,10 @@ impl<A: Application> WatchedState for AppHandle<A> {
         matches!(self.reader, Reader::Memory(_))
     }
 
+    fn end_read(&self) -> fn(&A::View) -> Result<(), Status> {
+        self.reader.end_read()
+    }
+
     fn read_at<T: Send + 'static>(
         &self,
         index: LogIndex,

@@ -116,7 +116,7 @@ impl AppStatus {
         report.is_migrating = matches!(running_call, Some((FsmMethod::Migrate, _)));
         report.app_failures.extend(self.failures.lock().values().cloned());
         report.database_engine = self.database_engine.get().cloned();
-        report.database_problems.clone_from(&self.database_problems.lock());
+        report.database_problems.extend_from_slice(&self.database_problems.lock());
         report.are_commands_blocked =
             report.active_app_version == 0 && self.failure(AppPart::Migration).is_some();
 

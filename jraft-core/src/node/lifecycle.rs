@@ -403,7 +403,7 @@ fn restore_command(snapshot: &OpenedSnapshot, export: Option<OpenExport>) -> Opt
     match snapshot.database.as_ref().map(|database| &database.state) {
         None | Some(DatabaseState::BehindSnapshot) => Some(FsmCommand::LoadAtStartup(export)),
         Some(DatabaseState::Current | DatabaseState::AheadOfLog) => Some(FsmCommand::Resume),
-        Some(DatabaseState::Lost(_)) => None,
+        Some(DatabaseState::Lost(_) | DatabaseState::Corrupt(_)) => None,
     }
 }
 

@@ -10,6 +10,7 @@ use std::io::{self, BufRead};
 use std::time::Duration;
 
 use bytes::Bytes;
+use jraft_spi::Status;
 use jraft_spi::storage::is_disk_full;
 
 use super::error::ApplyError;
@@ -35,6 +36,21 @@ pub trait Database: Send + 'static {
     /// # Errors
     /// An error keeps the node from starting.
     fn open(&mut self) -> Result<Position, ApplyError>;
+
+    /// Converts the files of an older release. Follows [`open`](Self::open), if that has found a
+    /// position. The default does nothing.
+    ///
+    /// # Errors
+    /// An error keeps the node from starting.
+    fn upgrade(&mut self, _log: &slog::Logger) -> Result<(), ApplyError> {
+        Ok(())
+    }
+
+    /// Describes the first bad page that a call has met since the last [`load`](Self::load). A
+    /// database that is too corrupt to [open](Self::open) has no position. The default is `None`.
+    fn corruption(&self) -> Option<String> {
+        None
+    }
 
     /// Starts a round on the current state.
     ///
@@ -96,7 +112,8 @@ pub trait Database: Send + 'static {
 /// One round. Each call sees the writes of the calls before it. Dropping it discards all of them.
 ///
 /// The application's errors and panics are results. An `io::Error` is a fault of the database, and
-/// discards the whole round. It halts this member, unless it is a full disk or a busy resource.
+/// discards the whole round. It halts this member, unless it is a full disk, a busy resource or
+/// corruption.
 #[allow(clippy::missing_errors_doc, reason = "the trait describes the errors")]
 pub trait RoundEvaluator {
     /// Repeats the writes of an entry that this leader has appended, but not applied yet. These
@@ -131,6 +148,11 @@ pub(crate) fn can_retry(error: &io::Error) -> bool {
     is_disk_full(error) || error.kind() == io::ErrorKind::ResourceBusy
 }
 
+/// Returns whether a database reports with `error` that it is corrupt.
+pub(crate) fn is_corruption(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData
+}
+
 /// The entry that an evaluation is for, and its limits.
 #[derive(Clone, Copy, Debug)]
 pub struct EvaluationContext {
@@ -157,6 +179,8 @@ pub struct Evaluation {
     pub reply: Bytes,
     /// Whether the round must end, because its state is not the result of the writes so far.
     pub ends_round: bool,
+    /// Set if this leader cannot run the command, although another may. Nothing else then counts.
+    pub rejection: Option<Status>,
 }
 
 /// The writes of a committed entry.

@@ -14,12 +14,14 @@ pub struct ApplyError {
     message: String,
     /// How many of the most recently yielded entries were not applied.
     rolled_back: usize,
+    /// Whether a corrupt database has caused this, for which the node need not stop.
+    is_corruption: bool,
 }
 
 impl ApplyError {
     /// Creates an error with the given message.
     pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), rolled_back: 1 }
+        Self { message: message.into(), rolled_back: 1, is_corruption: false }
     }
 
     /// Declares that the last `count` entries yielded by [`Entries`](crate::Entries) were not
@@ -33,6 +35,15 @@ impl ApplyError {
     pub(crate) fn from_panic(method: &str, panic: &(dyn Any + Send)) -> Self {
         let message = panic_text(panic);
         Self::new(format!("{method} panicked: {message} (see stderr for the location)"))
+    }
+
+    #[cfg(feature = "wal")]
+    pub(crate) fn corruption(message: impl Into<String>) -> Self {
+        Self { is_corruption: true, ..Self::new(message) }
+    }
+
+    pub(crate) const fn is_corruption(&self) -> bool {
+        self.is_corruption
     }
 
     pub(crate) const fn rolled_back(&self) -> usize {

@@ -43,8 +43,17 @@ pub(crate) trait HostedMachine: Send + 'static {
 
     /// Returns the position that the database of `group` holds, or `None` if the state is in
     /// memory. This is the first call.
-    fn open(&mut self, _group: &GroupId) -> Result<Option<Position>, ApplyError> {
+    fn open(
+        &mut self,
+        _group: &GroupId,
+        _log: &slog::Logger,
+    ) -> Result<Option<Position>, ApplyError> {
         Ok(None)
+    }
+
+    /// Describes the first bad page of the database. It may then be replaced, even after a halt.
+    fn corruption(&self) -> Option<String> {
+        None
     }
 
     /// Applies consecutive data entries, like [`StateMachine::on_apply`].

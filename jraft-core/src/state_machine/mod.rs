@@ -5,6 +5,7 @@
 mod database;
 mod entries;
 mod error;
+mod hash;
 mod hosted;
 pub(crate) mod log_file;
 mod machine;
@@ -12,7 +13,6 @@ mod position;
 mod snapshot;
 mod time;
 
-pub(crate) use self::database::can_retry;
 #[cfg_attr(
     not(feature = "sim"),
     allow(unreachable_pub, reason = "the simulator exports these")
@@ -21,6 +21,7 @@ pub(crate) use self::database::can_retry;
 pub use self::database::{
     Database, EntryWrites, Evaluation, EvaluationContext, PendingSync, RoundEvaluator,
 };
+pub(crate) use self::database::{can_retry, is_corruption};
 pub(crate) use self::entries::{CommandInfo, Commands, Slot};
 pub use self::entries::{Entries, Entry};
 pub use self::error::ApplyError;

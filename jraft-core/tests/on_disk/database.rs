@@ -252,7 +252,7 @@ impl RoundEvaluator for Round {
     fn command(&mut self, _: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation> {
         self.sum += decode_amount(command)?;
         let reply = encode_number(self.sum).into();
-        Ok(Evaluation { writes: command.to_vec(), reply, ends_round: false })
+        Ok(Evaluation { writes: command.to_vec(), reply, ..Evaluation::default() })
     }
 
     fn time(&mut self, _: &EvaluationContext) -> io::Result<Evaluation> {

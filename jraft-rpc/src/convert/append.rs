@@ -75,6 +75,9 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
             if request.is_voter_of_other_history {
                 put_extension(&mut fields, OTHER_HISTORY_KEY, 1);
             }
+            if request.offers_repair {
+                put_extension(&mut fields, OFFERS_REPAIR_KEY, 1);
+            }
             if request.commit_latency_ms > 0 {
                 put_extension(&mut fields, COMMIT_LATENCY_KEY, request.commit_latency_ms.into());
             }
@@ -230,6 +233,7 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
         entries: EntryBatch::new(entries),
         is_peer_unhealthy: raw_request.is_peer_unhealthy,
         is_voter_of_other_history: raw_request.is_voter_of_other_history,
+        offers_repair: raw_request.offers_repair,
         commit_latency_ms: raw_request.commit_latency_ms,
         lease: raw_request.lease,
         history_id: raw_request.history_id.value(),
@@ -290,6 +294,7 @@ struct RawRequest<'a> {
     data: Option<Range<usize>>,
     is_peer_unhealthy: bool,
     is_voter_of_other_history: bool,
+    offers_repair: bool,
     commit_latency_ms: u32,
     lease: Option<LeaseRequest>,
     history_id: HistoryIdField,
@@ -322,6 +327,7 @@ impl<'a> RawRequest<'a> {
                 9 => raw_request.data = Some(reader.range(key)?),
                 PEER_UNHEALTHY => raw_request.is_peer_unhealthy = reader.int64(key)? != 0,
                 OTHER_HISTORY => raw_request.is_voter_of_other_history = reader.int64(key)? != 0,
+                OFFERS_REPAIR => raw_request.offers_repair = reader.int64(key)? != 0,
                 COMMIT_LATENCY => raw_request.commit_latency_ms = reader.int64(key)? as u32,
                 LEASE_NUMBER => lease_number = Some(reader.int64(key)?.cast_unsigned()),
                 LEASE_MS => lease_ms = Some(reader.int64(key)?.cast_unsigned()),
@@ -408,6 +414,8 @@ const PEER_UNHEALTHY: u64 = 130;
 const PEER_UNHEALTHY_KEY: [u8; 2] = [0x90, 0x08];
 const OTHER_HISTORY: u64 = 132;
 const OTHER_HISTORY_KEY: [u8; 2] = [0xa0, 0x08];
+const OFFERS_REPAIR: u64 = 133;
+const OFFERS_REPAIR_KEY: [u8; 2] = [0xa8, 0x08];
 const COMMIT_LATENCY: u64 = 131;
 const COMMIT_LATENCY_KEY: [u8; 2] = [0x98, 0x08];
 

@@ -65,6 +65,8 @@ pub struct Member {
     pub role: Role,
     /// The commit index.
     pub committed: Index,
+    /// Whether the process has found a bad page in its database, which it continues to use.
+    pub is_corrupt: bool,
     /// The history of the last leader that this process has followed.
     pub(crate) leader_history: Option<u8>,
     /// The sender and the last index of the snapshot that is replacing the database.

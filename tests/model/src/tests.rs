@@ -90,6 +90,11 @@ mod small {
     }
 
     #[test]
+    fn corrupt_databases() {
+        assert_holds(bounds(voters(3), 2, 3).allow(2, DiscardDatabase).allow(2, FindCorruption));
+    }
+
+    #[test]
     fn java_members() {
         let mixed = voters(3).with_java(2);
         assert_holds(bounds(mixed, 2, 3).allow(1, LoseDirectory).allow(1, ReturnDirectory));
@@ -183,6 +188,11 @@ mod large {
         assert_holds(bounds(voters(3), 3, 3).allow(2, DiscardDatabase).allow(1, LoseDatabase));
         assert_holds(bounds(voters(3), 3, 3).allow(1, DiscardDatabase).allow(1, ResetPeers));
         assert_holds(bounds(voters(3), 2, 4).allow(1, DiscardDatabase).allow(1, LoseDirectory));
+    }
+
+    #[test]
+    fn corrupt_databases() {
+        assert_holds(bounds(voters(3), 3, 3).allow(3, DiscardDatabase).allow(3, FindCorruption));
     }
 
     #[test]

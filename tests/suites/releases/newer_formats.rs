@@ -121,8 +121,8 @@ fn sqlite_database() {
         ),
         (
             // A start would otherwise rebuild the indexes of another version of SQLite.
-            "REPLACE INTO jraft_header VALUES(1, '4.0.0'), (2, 3)",
-            "the SQLite database has format 3",
+            "REPLACE INTO jraft_header VALUES(1, '4.0.0'), (2, 4)",
+            "the SQLite database has format 4",
         ),
     ] {
         let case = case(Deployment::Sqlite, "stopped");

@@ -350,7 +350,7 @@ impl NodeState {
             // By forcing a configuration, the operator has accepted the most up-to-date log among
             // its members.
             (may_lack_entries && !self.has_forced_conf(), CampaignBlocker::DataLoss),
-            (self.data.lost_database.is_some(), CampaignBlocker::DatabaseLost),
+            (self.awaits_database(), CampaignBlocker::DatabaseLost),
             (!self.promotable(), CampaignBlocker::NotVoter),
             (self.health.disk.is_stalled(), CampaignBlocker::DiskStalled),
             (self.disk_full_status().is_some(), CampaignBlocker::DiskFull),

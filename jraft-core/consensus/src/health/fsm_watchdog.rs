@@ -121,9 +121,13 @@ impl FsmWatchdog {
 }
 
 impl NodeState {
-    /// Records that the state machine has halted. Only a restart clears this.
+    /// Records that the state machine has halted. Only a restart clears this, or the repair of a
+    /// [corrupt database](crate::recovery::corrupt_database).
     pub(crate) fn on_halted(&mut self, halted: Halted, step: &mut Step) {
-        step.record(LogEvent::Halted(halted.clone()));
+        step.record(match self.data.corruption {
+            Some(_) => LogEvent::HaltedUntilRepair(halted.clone()),
+            None => LogEvent::Halted(halted.clone()),
+        });
         self.health.halt = Some(halted);
         self.hand_over_if_due(step);
     }

@@ -99,7 +99,7 @@ impl NodeState {
         let retention = &self.snapshots.retention;
         let committed = match self.health.leader_commit {
             // A node without its database commits nothing, and gets its snapshot from the leader.
-            Some(leader_commit) if self.data.lost_database.is_some() => leader_commit.index,
+            Some(leader_commit) if self.awaits_database() => leader_commit.index,
             _ => self.committed(),
         };
         retention.bytes_after(covered).saturating_sub(retention.bytes_after(committed))

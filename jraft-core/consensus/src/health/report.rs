@@ -103,7 +103,8 @@ impl NodeState {
         let recorded = self.conf.incarnations.iter().map(|(voter, id)| (voter.clone(), *id));
         report.recorded_incarnations = recorded.collect();
         report.lost_data = self.has_lost_data();
-        report.lost_database = self.data.lost_database.is_some();
+        report.lost_database = self.awaits_database();
+        report.database_problems.extend(self.corruption_problem());
         let database = self.snapshots.checkpoints.as_ref().map(|state| state.replay_until);
         report.database_ahead_of_log = database.filter(|last| *last > self.last_log());
         report.warnings.extend(report.database_ahead_of_log.map(|last| {

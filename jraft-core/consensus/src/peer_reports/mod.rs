@@ -122,6 +122,10 @@ impl PeerReports {
         self.0.get(peer).is_some_and(|entry| entry.report.is_quarantined)
     }
 
+    pub(crate) fn is_corrupt(&self, peer: &PeerId) -> bool {
+        self.0.get(peer).is_some_and(|entry| entry.report.is_corrupt)
+    }
+
     pub(crate) fn has_lost_database(&self, peer: &PeerId) -> bool {
         self.0.get(peer).is_some_and(|entry| entry.report.lost_checkpoint.is_some())
     }

@@ -104,13 +104,15 @@ impl NodeState {
 
     /// Returns the report for a heartbeat response, which also describes this member's health.
     pub(crate) fn heartbeat_report(&self, step: &Step) -> MemberReport {
+        let is_corrupt = self.data.corruption.is_some();
         MemberReport {
             applied: self.health.applied_hashes.latest(),
             is_unready: !self.is_ready(step.now),
             is_low_on_space: self.is_own_disk_low(),
             lost_checkpoint: self.lost_checkpoint(),
             fitness: self.own_fitness(step.now),
-            is_quarantined: self.election.handover.backoff.is_quarantined(step.now),
+            is_quarantined: is_corrupt || self.election.handover.backoff.is_quarantined(step.now),
+            is_corrupt,
             ..self.member_report(step)
         }
     }

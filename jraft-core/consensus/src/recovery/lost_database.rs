@@ -1,7 +1,9 @@
 //! The repair of a node whose database is lost or stale.
 //!
-//! A node that has discarded its database for a [stream](crate::snapshot::stream) is in this state
-//! too. It reports its commit index in place of that of its checkpoint.
+//! A node is in this state too if it has discarded its database for a
+//! [stream](crate::snapshot::stream), or is offered the repair of a
+//! [corrupt](super::corrupt_database) one. It reports its commit index in place of that of its
+//! checkpoint.
 //!
 //! The node cannot rebuild the state, because the log before its checkpoint is compacted. Its term,
 //! vote and log are intact, however, so it has not lost data in the sense of `readmission`.
@@ -41,13 +43,19 @@ pub(crate) enum LostDatabase {
 impl NodeState {
     /// Returns why this node has no state, if it waits for a leader to repair its database.
     pub(crate) fn lost_database_reason(&self) -> Option<Reason> {
-        self.data.lost_database.as_ref().map(|lost| Reason::DatabaseLost(lost.to_string()))
+        let corrupt = |page| format!("the database is corrupt, and is being replaced: {page}");
+        let lost = self.data.lost_database.as_ref().map(LostDatabase::to_string);
+        lost.or_else(|| self.corruption_under_repair().map(corrupt)).map(Reason::DatabaseLost)
+    }
+
+    /// Returns whether this node applies nothing until a leader has sent it a snapshot.
+    pub(crate) fn awaits_database(&self) -> bool {
+        self.data.lost_database.is_some() || self.corruption_under_repair().is_some()
     }
 
     /// If this node waits for a repair, returns the index after which the snapshot must end.
     pub(crate) fn lost_checkpoint(&self) -> Option<LogIndex> {
-        let is_lost = self.data.lost_database.is_some();
-        is_lost.then(|| self.snapshots.last.index.max(self.committed()))
+        self.awaits_database().then(|| self.snapshots.last.index.max(self.committed()))
     }
 
     /// Reports a lost database at startup.
@@ -66,6 +74,7 @@ impl NodeState {
         step: &mut Step,
     ) {
         let checkpoint = response.report.lost_checkpoint;
+        let is_corrupt = response.report.is_corrupt;
         if self.role == Role::Leader && checkpoint == Some(self.log.last().index) {
             // A snapshot must be newer than the checkpoint that it replaces.
             self.append_no_op(step);
@@ -77,7 +86,13 @@ impl NodeState {
         if sent.kind == (RequestKind::Heartbeat { version: replicator.version() }) {
             let can_save = leadership.outbound.can_save_snapshot;
             let committed = self.log.committed();
-            replicator.set_lost_checkpoint(checkpoint.filter(|&last| can_save && last < committed));
+            replicator.is_offered_repair &= is_corrupt;
+            let can_repair = can_save && (!is_corrupt || replicator.is_offered_repair);
+            replicator
+                .set_lost_checkpoint(checkpoint.filter(|&last| can_repair && last < committed));
+            if is_corrupt {
+                self.check_database_if_needed(step);
+            }
         }
     }
 }

@@ -18,9 +18,11 @@
 //! | `lone_founder.rs` | a first member that could found its group again | `lone_founder.rs` |
 //! | `divergence.rs` | a leader whose log conflicts with a committed entry | `follower.rs` |
 //! | `lost_database.rs` | a node that has lost its database | |
+//! | `corrupt_database.rs` | a node whose database has a bad page | `corrupt_database.rs` |
 //!
 //! `docs/concepts/data-loss.md` lists the cases from the operator's side.
 
+pub(crate) mod corrupt_database;
 pub(crate) mod divergence;
 pub(crate) mod history_id;
 pub(crate) mod incarnation;
@@ -31,10 +33,12 @@ pub(crate) mod readmission;
 use jraft_spi::HistoryId;
 use jraft_spi::storage::{LogDivergence, RaftMeta};
 
+use self::corrupt_database::Corruption;
 use self::lone_founder::LoneFounder;
 use self::lost_database::LostDatabase;
 use self::readmission::DataLossHistory;
 use super::ids::WriteId;
+use super::snapshot::checkpoint::DatabaseState;
 
 /// The identity of a node's data, and what the node knows to be wrong with that data.
 #[derive(Debug)]
@@ -61,6 +65,8 @@ pub(super) struct DataState {
     pub(super) divergence: Option<LogDivergence>,
     /// Set if the database is lost, until a snapshot from a leader has arrived to replace it.
     pub(super) lost_database: Option<LostDatabase>,
+    /// Set once the database has a bad page, until it is discarded or replaced.
+    pub(super) corruption: Option<Corruption>,
     /// The number of times that each member was readmitted to the quorum after it lost its data.
     pub(super) data_losses: DataLossHistory,
     lone_founder: LoneFounder,
@@ -70,8 +76,16 @@ impl DataState {
     pub(super) fn new(
         meta: &RaftMeta,
         directory_id: u64,
-        lost_database: Option<LostDatabase>,
+        database: Option<&DatabaseState>,
     ) -> Self {
+        let (lost_database, corruption) = match database {
+            Some(DatabaseState::Lost(description)) => (Some(description.clone()), None),
+            Some(DatabaseState::Corrupt(description)) => (
+                Some(format!("the database is too corrupt to be opened: {description}")),
+                Some(Corruption::new(description.clone())),
+            ),
+            _ => (None, None),
+        };
         Self {
             directory_id,
             incarnation: if meta.incarnation == 0 { directory_id } else { meta.incarnation },
@@ -81,7 +95,8 @@ impl DataState {
             leader_history_id: HistoryId::UNKNOWN,
             history_id_mismatches: 0,
             divergence: meta.divergence.clone(),
-            lost_database,
+            lost_database: lost_database.map(LostDatabase::AtStartup),
+            corruption,
             data_losses: DataLossHistory::default(),
             lone_founder: LoneFounder::default(),
         }

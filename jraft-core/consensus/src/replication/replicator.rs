@@ -91,6 +91,10 @@ pub(crate) struct Replicator {
     pub(crate) commit_latency_ms: u32,
     /// See `AppendEntriesRequest::is_voter_of_other_history`.
     pub(crate) is_voter_of_other_history: bool,
+    /// See `AppendEntriesRequest::offers_repair`.
+    pub(crate) is_offered_repair: bool,
+    /// The number of those offers that have ended with a transfer.
+    pub(crate) repair_attempts: u32,
     /// Whether the peer accepted the last heartbeat, and reported no failed readiness check.
     pub(crate) is_ready: bool,
     /// What the peer last reported about its state machine.
@@ -148,6 +152,8 @@ impl Replicator {
             entry_wait: None,
             commit_latency_ms: 0,
             is_voter_of_other_history: false,
+            is_offered_repair: false,
+            repair_attempts: 0,
             is_ready: false,
             state_machine: ApplyProgress::Unknown,
             commit_sent: LogIndex::ZERO,
@@ -372,7 +378,12 @@ impl Replicator {
     }
 
     /// Records that the transfer has ended. A later heartbeat shows if the database is still lost.
+    /// Another download needs another check of the leader's database.
     pub(crate) const fn end_transfer(&mut self) {
+        if self.is_offered_repair && self.is_installing() {
+            self.is_offered_repair = false;
+            self.repair_attempts = self.repair_attempts.saturating_add(1);
+        }
         self.transfer = None;
         self.lost_checkpoint = None;
     }

@@ -191,6 +191,7 @@ impl Sender {
             entries,
             is_peer_unhealthy,
             is_voter_of_other_history: is_heartbeat && replicator.is_voter_of_other_history,
+            offers_repair: is_heartbeat && replicator.is_offered_repair,
             commit_latency_ms: if is_heartbeat { replicator.commit_latency_ms } else { 0 },
             lease: self.lease,
             history_id: self.history_id,

@@ -25,6 +25,8 @@ pub enum DatabaseState {
     BehindSnapshot,
     /// It lacks entries that only a checkpoint covers. The text names both positions.
     Lost(String),
+    /// Its position is unknown, because of the corruption that the text describes.
+    Corrupt(String),
 }
 
 /// The checkpoint state of a node whose state is in a database.

@@ -106,7 +106,7 @@ impl NodeState {
     pub(crate) fn can_save_snapshot(&self, now: MonoTime) -> bool {
         self.snapshots.supported
             && self.health.halt.is_none()
-            && self.data.lost_database.is_none()
+            && !self.awaits_database()
             && self.snapshots.activity.stalled_for.is_none()
             && now >= self.snapshots.no_save_before
     }

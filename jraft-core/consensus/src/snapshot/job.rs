@@ -140,6 +140,7 @@ impl NodeState {
                 checkpoints.replay_until = LogId::NONE;
             }
             self.data.lost_database = None;
+            self.data.corruption = None;
             step.push(Effect::LoadSnapshot(job_id));
         } else {
             self.complete_install(step);

@@ -78,7 +78,7 @@ use jraft_spi::snapshot::SnapshotTable;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex, Term};
 
 use self::activity::SaveActivity;
-use self::checkpoint::{Checkpoints, DatabaseState, OpenedDatabase};
+use self::checkpoint::{Checkpoints, OpenedDatabase};
 use super::effect::{ReplyTo, SnapshotResponder};
 use super::ids::JobId;
 use super::log::Retention;
@@ -110,16 +110,6 @@ impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
             bytes: table.map(SnapshotTable::bytes).unwrap_or_default(),
             is_install_interrupted: opened.is_install_pending,
             database: None,
-        }
-    }
-}
-
-impl OpenedSnapshot {
-    /// Describes the database if it is lost.
-    pub(crate) fn lost_database(&self) -> Option<String> {
-        match &self.database.as_ref()?.state {
-            DatabaseState::Lost(description) => Some(description.clone()),
-            _ => None,
         }
     }
 }

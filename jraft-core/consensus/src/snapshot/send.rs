@@ -60,7 +60,7 @@ impl Leadership {
         self.responsive_peers(now).filter(move |peer| peer.wants_snapshot(now))
     }
 
-    pub(super) fn responsive_peers(&self, now: MonoTime) -> impl Iterator<Item = &Replicator> {
+    pub(crate) fn responsive_peers(&self, now: MonoTime) -> impl Iterator<Item = &Replicator> {
         let timing = &self.outbound.setup.timing;
         self.replicators.values().filter(move |peer| is_responsive(peer, timing, now))
     }

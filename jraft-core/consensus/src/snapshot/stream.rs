@@ -20,6 +20,9 @@
 //! database is already lost. That entry is committed, so such a peer could win no election, and a
 //! quorum has persisted everything that it discards. A peer that has the entry may be the only
 //! possible successor of the leader. It needs no snapshot, and acknowledges it without a download.
+//!
+//! A corrupt database is discarded only while the leader offers its repair, but then even if the log
+//! has that entry (`recovery/corrupt_database.rs`).
 
 use std::time::Duration;
 
@@ -42,15 +45,16 @@ impl NodeState {
     /// Returns whether this node must install a snapshot that ends at `last`.
     pub(super) fn needs_snapshot_at(&self, last: LogId) -> bool {
         let can_apply_log =
-            self.log.term_at(last.index) == Some(last.term) && self.data.lost_database.is_none();
+            self.log.term_at(last.index) == Some(last.term) && !self.awaits_database();
         last.index > self.committed() && !(self.has_database() && can_apply_log)
     }
 
-    /// Returns whether this node has a database with entries, from which it could continue.
+    /// Returns whether this node has a database with entries, which may be corrupt.
     pub(super) fn has_own_database(&self) -> bool {
         let Some(checkpoints) = &self.snapshots.checkpoints else { return false };
         let last_stored = checkpoints.replay_until.index.max(self.committed());
-        self.data.lost_database.is_none() && last_stored > LogIndex::ZERO
+        let is_usable = self.data.lost_database.is_none() && last_stored > LogIndex::ZERO;
+        is_usable || self.data.corruption.is_some()
     }
 
     /// Discards the database for the running install, unless that has become obsolete.
@@ -60,7 +64,10 @@ impl NodeState {
         install.is_imported = true;
         let follows_sender = self.role == Role::Follower && install.term == self.term;
         let last = install.last;
-        if follows_sender && self.needs_snapshot_at(last) {
+        let lacks_offer =
+            self.data.corruption.is_some() && self.corruption_under_repair().is_none();
+        if follows_sender && self.needs_snapshot_at(last) && !lacks_offer {
+            self.data.corruption = None;
             self.data.lost_database = Some(LostDatabase::Importing);
             step.push(Effect::ImportDatabase(job_id));
         } else {

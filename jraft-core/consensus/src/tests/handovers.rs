@@ -46,11 +46,11 @@ fn run_losing(group: &mut Group, millis: u64, is_lost: impl Fn(&Packet) -> bool)
     }
 }
 
-fn run(group: &mut Group, millis: u64) {
+pub(super) fn run(group: &mut Group, millis: u64) {
     run_losing(group, millis, |_| false);
 }
 
-fn report(group: &Group, i: usize) -> NodeReport {
+pub(super) fn report(group: &Group, i: usize) -> NodeReport {
     let mut report = new_report(NodeStatus::new("g".parse().unwrap(), peer(i)));
     group.state(i).add_to_report(group.now, group.members[i].applied, &mut report);
     report

@@ -8,6 +8,7 @@
 mod batches;
 mod common_version;
 mod convergence;
+mod corrupt_database;
 mod data_loss;
 mod deferred;
 mod directories;

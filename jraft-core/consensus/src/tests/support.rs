@@ -95,6 +95,8 @@ pub(super) struct Member {
     pub(super) pending_tasks: VecDeque<AcceptedTask>,
     /// The rounds that the node has passed to its state machine. A test returns their results.
     pub(super) rounds: Vec<Round>,
+    /// The terms for which it has started a check of its database. A test completes them.
+    pub(super) database_checks: Vec<Term>,
     /// The last entry and the length of each batch that the node has appended.
     pub(super) appended_batches: Vec<(LogId, u64)>,
     pub(super) linearizable_reads: Vec<PendingRead>,
@@ -536,6 +538,7 @@ impl Member {
             proposed_tasks: Vec::new(),
             pending_tasks: VecDeque::new(),
             rounds: Vec::new(),
+            database_checks: Vec::new(),
             appended_batches: Vec::new(),
             linearizable_reads: Vec::new(),
             calls: Vec::new(),

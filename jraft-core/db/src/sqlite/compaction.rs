@@ -12,7 +12,7 @@ use rusqlite::{Connection, Result};
 
 use super::connection::{BUSY_TIMEOUT, Connector, pragma};
 use super::dump::{self, Table};
-use super::errors::io_error;
+use super::errors::{io_error, is_corruption};
 
 /// The size of the rows that one transaction rewrites.
 const BATCH_BYTES: usize = 512 << 10;
@@ -48,7 +48,7 @@ impl Compaction {
         let old_counters = autoincrement_counters(db)?;
 
         let last_key = match rewrite_batch(db, table, &self.last_key) {
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(error),
+            Err(error) if is_corruption(&error) => return Err(error),
             // For example, the table has been dropped since the pass started.
             result => result.unwrap_or_default(),
         };
@@ -167,7 +167,7 @@ mod tests {
     use jraft_core::store::{Call, CallKind, Location, Recording, Store};
 
     use super::*;
-    use crate::sqlite::Sqlite;
+    use crate::sqlite::{DATABASE_FILE, Sqlite};
 
     fn commit(store: &Sqlite, sql: &str) {
         let db = store.begin().unwrap();
@@ -200,10 +200,10 @@ mod tests {
              CREATE TRIGGER log AFTER DELETE ON a BEGIN INSERT INTO c VALUES(NULL, 0); END",
         );
         let expected = export(&store);
-        let database = store.database();
+        let database = store.database().unwrap();
         let file_bytes = || {
             assert!(database.truncate_wal(BUSY_TIMEOUT).unwrap());
-            store.connector.path().metadata().unwrap().len()
+            store.directory.path().join(DATABASE_FILE).metadata().unwrap().len()
         };
 
         database.maintain(/* is_low_on_space */ false).unwrap();

@@ -11,6 +11,8 @@ use jraft_sqlite_vfs::Vfs;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, Result};
 
+use super::errors::{io_error, is_corruption};
+use super::limits::ValueLimit;
 use super::prepare::{Prepare, prepare_without_writes};
 
 pub(super) const BUSY_TIMEOUT: Duration = Duration::from_millis(20);
@@ -24,17 +26,13 @@ pub(super) struct Connector {
     path: PathBuf,
     pub(super) group: GroupId,
     pub(super) vfs: Vfs,
+    pub(super) value_limit: Arc<ValueLimit>,
     prepare: Arc<Prepare>,
 }
 
 impl Connector {
-    pub(super) fn new(path: PathBuf, group: GroupId, prepare: Arc<Prepare>) -> io::Result<Self> {
-        Ok(Self { vfs: vfs_for(&path)?, path, group, prepare })
-    }
-
-    /// Returns a connector for another file in the same directory.
-    pub(super) fn for_file(&self, name: &str) -> Self {
-        Self { path: self.path.with_file_name(name), ..self.clone() }
+    pub(super) fn new(path: PathBuf, group: GroupId, vfs: Vfs, prepare: Arc<Prepare>) -> Self {
+        Self { path, group, vfs, value_limit: Arc::default(), prepare }
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -46,17 +44,29 @@ impl Connector {
         prepare_without_writes(db, &*self.prepare)
     }
 
-    /// Creates the file if it is missing. Does not change an existing one.
     pub(super) fn writable(&self) -> Result<Connection> {
-        // SQLite would let everyone read a new file, and gives its mode to the write-ahead log. If
-        // this fails, the file exists, or SQLite reports the error.
-        drop(private_file().create_new(true).open(&self.path));
-        let db = self.open(OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE)?;
-        // This statement writes, so it would keep a member on a full disk from starting.
-        if self.path.metadata().is_ok_and(|file| file.len() == 0) {
-            db.execute_batch("PRAGMA auto_vacuum = INCREMENTAL")?;
-        }
+        let db = self.open(OpenFlags::SQLITE_OPEN_READ_WRITE)?;
         prepare_without_writes(db, &*self.prepare)
+    }
+
+    /// Creates the file, and returns a connection with these `settings`.
+    pub(super) fn create(&self, settings: &str) -> io::Result<Connection> {
+        // SQLite would let everyone read a new file, and gives its mode to the write-ahead log.
+        private_file().create_new(true).open(&self.path)?;
+        let connect = || {
+            let db = self.open(OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+            // The first write fixes the page size, which the application must not change.
+            db.execute_batch(&format!("{settings}; PRAGMA auto_vacuum = INCREMENTAL"))?;
+            let db = prepare_without_writes(db, &*self.prepare)?;
+            db.execute_batch(settings).map(|()| db)
+        };
+        connect().map_err(io_error)
+    }
+
+    /// Converts the error of a connection that is already closed, and names its bad page.
+    pub(super) fn io_error(&self, error: rusqlite::Error) -> io::Error {
+        let error = io_error(error);
+        self.vfs.check_pages().err().filter(|_| is_corruption(&error)).unwrap_or(error)
     }
 
     fn open(&self, access: OpenFlags) -> Result<Connection> {
@@ -74,10 +84,9 @@ impl fmt::Debug for Connector {
     }
 }
 
-/// Creates the VFS for the database `file`. Fails if the program has linked an old SQLite.
-pub(super) fn vfs_for(file: &Path) -> io::Result<Vfs> {
-    check_version(rusqlite::version_number(), rusqlite::version())?;
-    Vfs::new(&std::path::absolute(file)?.with_file_name(""))
+/// Fails if the program has linked an old SQLite.
+pub(super) fn check_sqlite_version() -> io::Result<()> {
+    check_version(rusqlite::version_number(), rusqlite::version())
 }
 
 fn check_version(number: i32, text: &str) -> io::Result<()> {

@@ -5,27 +5,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use jraft_core::internal::Format;
 use jraft_core::store::{Location, Recording};
+use jraft_sqlite_vfs::{Fsyncs, check_pages_of};
 use parking_lot::Mutex;
-use rusqlite::{Connection, OptionalExtension};
+use rusqlite::Connection;
 
 use super::compaction::{self, Compaction};
 use super::connection::{BUSY_TIMEOUT, Connector, pragma};
-use super::errors::{io_error, is_caused_by, refused};
+use super::directory::WAL_FILE;
+use super::errors::{io_error, is_caused_by, is_corruption, refused};
+use super::header_table::{self, Field};
 use super::integrity;
 use super::recording::Divergence;
 use super::transaction::Transaction;
 use super::view::Readers;
 use super::wal_file::WalFile;
-use super::writer::{self, Writer};
-
-pub(crate) const DATABASE_FILE: &str = "state.sqlite";
-pub(super) const WAL_FILE: &str = "state.sqlite-wal";
-pub(super) const WAL_INDEX_FILE: &str = "state.sqlite-shm";
-
-/// The internal tables. The first two versions do not record their number, and need no distinction.
-const FORMAT: Format = Format::new("SQLite database", 1..=2);
+use super::writer::Writer;
 
 /// A write-ahead log above this size is truncated. SQLite itself checkpoints at 4 MiB.
 pub(super) const MAX_WAL_BYTES: u64 = 8 << 20;
@@ -52,6 +47,7 @@ const STUCK_READ: &str = "a read keeps SQLite's write-ahead log from being reuse
 #[derive(Debug)]
 pub(super) struct Database {
     connector: Connector,
+    fsyncs: Fsyncs,
     pub(super) readers: Arc<Readers>,
     /// Stays open between transactions, so that a command needs no new file descriptor.
     idle_writer: Arc<Mutex<Option<Writer>>>,
@@ -67,39 +63,48 @@ pub(super) struct Database {
     compaction: Mutex<Compaction>,
     /// Whether rows may have been deleted since the last compaction started.
     needs_compaction: AtomicBool,
+    has_committed: AtomicBool,
 }
 
 impl Database {
-    /// Opens or creates the database. The caller must fsync its directory.
-    pub(super) fn open(connector: &Connector) -> io::Result<Arc<Self>> {
-        let wal_path = connector.path().with_file_name(WAL_FILE);
-        WalFile::rewrite(&wal_path, &connector.vfs)?;
+    /// Opens the database. Returns `None` if its file has no schema.
+    pub(super) fn open(connector: Connector, fsyncs: Fsyncs) -> io::Result<Option<Arc<Self>>> {
+        let opened = Self::try_open(&connector, fsyncs);
+        opened.map_err(|error| connector.vfs.check_pages().err().unwrap_or(error))
+    }
+
+    fn try_open(connector: &Connector, fsyncs: Fsyncs) -> io::Result<Option<Arc<Self>>> {
         let db = connector.writable().map_err(io_error)?;
-        if is_foreign(&db).map_err(io_error)? {
-            return Err(io::Error::other(format!(
-                "{} was not created by jraft: move it elsewhere; to start a group with its data, \
-                 convert it with `jraft_db::sqlite::file_to_backup`, and restore that backup",
-                connector.path().display()
-            )));
+        if !is_created_by_store(&db, connector)? {
+            return Ok(None);
         }
-        check_format(&db)?;
+        header_table::check_format(&db, connector.vfs.has_checksums())?;
         check_encoding(&db)?;
+        // Without checksums, the file has not been imported, and an older build may have written.
+        let value_limit = match connector.vfs.has_checksums() {
+            true => header_table::get(&db, Field::ValueLimit).map(Option::unwrap_or_default),
+            false => page_bytes(&db).map(u64::cast_signed),
+        };
+        connector.value_limit.raise_to(value_limit.map_err(io_error)?.cast_unsigned());
         // After a failure, such as a full disk, the next start tries again. The member can serve
         // meanwhile, and a hash check reports the indexes that are stale.
         drop(integrity::rebuild_after_upgrade(&db));
-        connector.vfs.check_fsyncs()?;
-        let writer = Writer::new(db).map_err(io_error)?;
-        Ok(Arc::new(Self {
+        fsyncs.check()?;
+        let db = if check_pages_of(&db).is_ok() { Ok(db) } else { connector.writable() };
+        let writer = db.and_then(|db| new_writer(db, connector)).map_err(io_error)?;
+        Ok(Some(Arc::new(Self {
             connector: connector.clone(),
+            fsyncs,
             readers: Readers::new(connector.clone()),
             idle_writer: Arc::new(Mutex::new(Some(writer))),
-            wal: WalFile::open(&wal_path)?,
+            wal: WalFile::open(&connector.path().with_file_name(WAL_FILE))?,
             waited_at_bytes: AtomicU64::new(0),
             has_stuck_read: AtomicBool::new(false),
             had_room_at: Mutex::new(Instant::now()),
             compaction: Mutex::default(),
             needs_compaction: AtomicBool::new(true),
-        }))
+            has_committed: AtomicBool::new(false),
+        })))
     }
 
     /// Starts a transaction whose connection can be used directly.
@@ -111,11 +116,15 @@ impl Database {
 
     /// Starts a transaction that can claim the [retained](super::retained) changes.
     pub(super) fn begin_with_retained(&self) -> io::Result<Transaction> {
-        self.connector.vfs.check_fsyncs()?;
+        self.fsyncs.check()?;
         let idle = self.idle_writer.lock().take();
         let writer = match idle {
             Some(writer) => writer,
-            None => self.connector.writable().and_then(Writer::new).map_err(io_error)?,
+            None => {
+                let writer =
+                    self.connector.writable().and_then(|db| new_writer(db, &self.connector));
+                writer.map_err(|error| self.connector.io_error(error))?
+            }
         };
         Ok(Transaction::new(writer, Arc::downgrade(&self.idle_writer)))
     }
@@ -178,12 +187,22 @@ impl Database {
         transaction: &Transaction,
         error: io::Error,
     ) -> io::Error {
-        if error.kind() != io::ErrorKind::InvalidData && !is_caused_by::<Divergence>(&error) {
+        if let Err(bad_page) = transaction.writer().unless_bad_page(Ok(())) {
+            return bad_page;
+        }
+        let limit = &self.connector.value_limit;
+        if error.kind() == io::ErrorKind::FileTooLarge && limit.make_room_for(limit.bytes().into())
+        {
+            let message = "the leader has a higher limit for values, to which this one is raised";
+            return io::Error::new(io::ErrorKind::ResourceBusy, message);
+        }
+        if !is_corruption(&error) && !is_caused_by::<Divergence>(&error) {
             return error;
         }
         let integrity = &self.readers.integrity;
         match self.abort(transaction).and_then(|()| integrity.rebuild_stale_indexes()) {
-            Ok(indexes) if indexes.is_empty() => error,
+            // All pages are intact, whatever SQLite has reported.
+            Ok(indexes) if indexes.is_empty() => io::Error::other(error),
             Ok(indexes) => {
                 let message = format!("it has met the stale indexes {indexes:?}, now rebuilt");
                 io::Error::new(io::ErrorKind::ResourceBusy, message)
@@ -200,9 +219,11 @@ impl Database {
 
     pub(super) fn commit(&self, transaction: Transaction, header: &[u8]) -> io::Result<()> {
         let writer = transaction.writer();
-        let result =
-            writer.discard_unclaimed().and_then(|()| writer.commit(header).map_err(io_error));
+        let result = writer.unless_bad_page(writer.discard_unclaimed()).and_then(|()| {
+            writer.commit(header).or_else(|error| writer.unless_bad_page(Err(io_error(error))))
+        });
         if result.is_ok() {
+            self.has_committed.store(true, Ordering::Relaxed);
             self.readers.integrity.forget(&writer.index_changes.borrow());
         }
         drop(transaction);
@@ -215,12 +236,24 @@ impl Database {
     }
 
     pub(super) fn header(&self) -> io::Result<Option<Vec<u8>>> {
-        let sql = "SELECT value FROM jraft_header WHERE id = 0";
-        self.with_writer(|db| db.query_row(sql, [], |row| row.get(0)).optional())
+        self.with_writer(|db| header_table::get(db, Field::Header))
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.connector.vfs.fsync(|| self.wal.sync())
+        self.fsyncs.run(|| self.wal.sync())
+    }
+
+    pub(super) fn has_checksums(&self) -> bool {
+        self.connector.vfs.has_checksums()
+    }
+
+    /// Copies the write-ahead log into the database before a shutdown. A bad frame in a log at rest
+    /// would cost all later commits, but a bad page in the database costs only its rows.
+    pub(super) fn empty_wal_if_written(&self) {
+        if self.has_committed.load(Ordering::Relaxed) {
+            // After a failure, the log still has the commits.
+            drop(self.truncate_wal(BUSY_TIMEOUT));
+        }
     }
 
     pub(super) fn close_idle(&self) {
@@ -229,9 +262,11 @@ impl Database {
     }
 
     pub(super) fn maintain(&self, is_low_on_space: bool) -> io::Result<()> {
-        self.readers.check_not_corrupt()?;
         self.remove_uncommitted_frames(self.begin()?.writer())?;
-        if !self.truncate_large_wal(is_low_on_space)? {
+        let is_wal_small = self.truncate_large_wal(is_low_on_space)?;
+        // A corrupt database continues to serve, but its pages stay where they are.
+        self.readers.check_not_corrupt()?;
+        if !is_wal_small {
             return Ok(());
         }
         // Free pages are returned first, because a compaction needs a little space.
@@ -353,7 +388,9 @@ impl Database {
     }
 
     fn with_writer<T>(&self, f: impl FnOnce(&Connection) -> rusqlite::Result<T>) -> io::Result<T> {
-        self.begin()?.writer().unrestricted(f).map_err(io_error)
+        let transaction = self.begin()?;
+        let writer = transaction.writer();
+        writer.unless_bad_page(writer.unrestricted(f).map_err(io_error))
     }
 }
 
@@ -362,21 +399,24 @@ fn page_bytes(db: &Connection) -> rusqlite::Result<u64> {
     Ok((pragma(db, "page_count")? * pragma(db, "page_size")?).cast_unsigned())
 }
 
-/// Returns whether another program has created the database. The store's first transaction creates
-/// its internal tables, so a crash can leave only an empty schema without them.
-fn is_foreign(db: &Connection) -> rusqlite::Result<bool> {
-    Ok(db.prepare("SELECT 1 FROM sqlite_schema")?.exists([])? && !writer::has_internal_tables(db)?)
+fn new_writer(db: Connection, connector: &Connector) -> rusqlite::Result<Writer> {
+    Writer::new(db, Arc::clone(&connector.value_limit))
 }
 
-/// Fails if a newer build has changed the internal tables. It precedes every write to the file.
-fn check_format(db: &Connection) -> io::Result<()> {
-    if !writer::has_internal_tables(db).map_err(io_error)? {
-        return Ok(());
+/// Returns `false` if the database has no schema. Fails if another program has created one.
+fn is_created_by_store(db: &Connection, connector: &Connector) -> io::Result<bool> {
+    if header_table::exists(db).map_err(io_error)? {
+        return Ok(true);
     }
-    let query = "SELECT value FROM jraft_header WHERE id = 2";
-    let version = db.query_row(query, [], |row| row.get::<_, u32>(0)).optional();
-    let version = version.map_err(io_error)?;
-    version.map_or(Ok(()), |version| FORMAT.check(version).map_err(io::Error::other))
+    let has_schema = db.prepare("SELECT 1 FROM sqlite_schema").and_then(|mut any| any.exists([]));
+    if !has_schema.map_err(io_error)? {
+        return Ok(false);
+    }
+    Err(io::Error::other(format!(
+        "{} was not created by jraft: move it elsewhere; to start a group with its data, convert \
+         it with `jraft_db::sqlite::file_to_backup`, and restore that backup",
+        connector.path().display()
+    )))
 }
 
 /// Fails unless the database is in UTF-8. Recordings and exports carry text in that encoding, and a

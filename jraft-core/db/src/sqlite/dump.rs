@@ -255,23 +255,26 @@ pub(super) fn write_value(value: ValueRef<'_>, output: &mut dyn Write) -> io::Re
 }
 
 /// Imports into the empty database of any connection, in one transaction. Leaves the connection
-/// without the enforcement of foreign keys and `CHECK` constraints.
-pub(super) fn import(db: &Connection, input: &mut dyn BufRead) -> io::Result<()> {
+/// without the enforcement of foreign keys and `CHECK` constraints. Returns the size of the largest
+/// row.
+pub(super) fn import(db: &Connection, input: &mut dyn BufRead) -> io::Result<u64> {
     HEADER.check(input)?;
     // The rows were valid, but do not arrive in the order of their references.
     let settings = "PRAGMA foreign_keys = OFF; PRAGMA ignore_check_constraints = ON";
     db.execute_batch(settings).map_err(io_error)?;
     let transaction = db.unchecked_transaction().map_err(io_error)?;
+    let mut max_row_bytes = 0;
     while !input.fill_buf()?.is_empty() {
         let sql = String::from_utf8(read_field(input)?).map_err(io::Error::other)?;
         // The statement cache would trim the text.
         let mut statement = db.prepare(&sql).map_err(io_error)?;
         while read_array(input)? == [EXECUTION] {
-            bind_row(&mut statement, input)?;
+            max_row_bytes = max_row_bytes.max(bind_row(&mut statement, input)?);
             statement.raw_execute().map_err(import_error)?;
         }
     }
-    transaction.commit().map_err(io_error)
+    transaction.commit().map_err(io_error)?;
+    Ok(max_row_bytes)
 }
 
 fn import_error(error: rusqlite::Error) -> io::Error {
@@ -284,8 +287,9 @@ fn import_error(error: rusqlite::Error) -> io::Error {
     ))
 }
 
-/// Reads a value for each parameter of `statement`.
-pub(super) fn bind_row(statement: &mut Statement<'_>, input: &mut dyn BufRead) -> io::Result<()> {
+/// Reads a value for each parameter of `statement`. Returns the size of its texts and blobs.
+pub(super) fn bind_row(statement: &mut Statement<'_>, input: &mut dyn BufRead) -> io::Result<u64> {
+    let mut bytes = 0;
     for parameter in 1..=statement.parameter_count() {
         let [tag] = read_array(input)?;
         let field = if matches!(tag, TEXT | BLOB) { read_field(input)? } else { Vec::new() };
@@ -298,8 +302,9 @@ pub(super) fn bind_row(statement: &mut Statement<'_>, input: &mut dyn BufRead) -
             _ => return Err(io::Error::other(format!("unknown type of value: {tag}"))),
         };
         statement.raw_bind_parameter(parameter, bindable(value)).map_err(io_error)?;
+        bytes += field.len() as u64;
     }
-    Ok(())
+    Ok(bytes)
 }
 
 /// Computes the virtual columns of all rows, as an import does.

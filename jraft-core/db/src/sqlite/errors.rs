@@ -69,6 +69,8 @@ pub(super) fn io_error(error: Error) -> io::Error {
         Some(ffi::SQLITE_CORRUPT_INDEX) => {
             io::Error::new(io::ErrorKind::InvalidData, MissingIndexEntry)
         }
+        Some(ffi::SQLITE_INTERRUPT) => io::Error::new(io::ErrorKind::Interrupted, error),
+        Some(ffi::SQLITE_TOOBIG) => io::Error::new(io::ErrorKind::FileTooLarge, error),
         Some(ffi::SQLITE_FULL | ffi::SQLITE_IOERR_SHMSIZE) => io::ErrorKind::StorageFull.into(),
         Some(code) if matches!(code & 0xff, ffi::SQLITE_CORRUPT | ffi::SQLITE_NOTADB) => {
             corruption(&error.to_string())
@@ -92,8 +94,20 @@ fn extended_code(error: &Error) -> Option<i32> {
 }
 
 pub(super) fn corruption(symptom: &str) -> io::Error {
-    let remedy = "move its directory aside and restart, to get a snapshot from the leader";
-    io::Error::new(io::ErrorKind::InvalidData, format!("{symptom}; {remedy}"))
+    io::Error::new(io::ErrorKind::InvalidData, symptom)
+}
+
+pub(super) fn is_corruption(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData
+}
+
+/// Reports a bad sector in the write-ahead log as corruption, as SQLite does for the database.
+pub(super) fn corruption_if_unreadable(error: io::Error) -> io::Error {
+    const EIO: i32 = 5;
+    if cfg!(unix) && error.raw_os_error() == Some(EIO) {
+        return corruption(&format!("the write-ahead log cannot be read: {error}"));
+    }
+    error
 }
 
 /// Reports an error that passes by itself as a busy resource, after which the library retries.

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::fs;
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use jraft_core::internal::platform::{open_dir, private_file};
 use jraft_core::store::Backup;
+use jraft_sqlite_vfs::{Fsyncs, Vfs, with_suffix};
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension};
 
-use super::connection::vfs_for;
+use super::connection::check_sqlite_version;
 use super::dump;
 use super::extensions;
 use super::virtual_tables::{MODULES, VirtualTable};
@@ -273,7 +274,8 @@ fn create_file(backup: &Path, file: &Path, options: &FileOptions) -> io::Result<
 }
 
 fn import_backup(backup: &Backup, file: &Path, options: &FileOptions) -> io::Result<()> {
-    let vfs = vfs_for(file)?;
+    check_sqlite_version()?;
+    let vfs = Vfs::for_new_file(file, Fsyncs::default(), /* has_checksums */ false)?;
     let open = |file: &Path, flags| vfs.connect(file, flags);
     let db = options.connect(file, OpenFlags::SQLITE_OPEN_READ_WRITE, open)?;
     // The file is discarded after any failure, and persisted once at the end.
@@ -282,12 +284,6 @@ fn import_backup(backup: &Backup, file: &Path, options: &FileOptions) -> io::Res
     dump::import(&db, &mut BufReader::with_capacity(BUFFER_BYTES, input))?;
     extensions::record(&db, &BTreeSet::new()).map_err(sql_error)?;
     db.close().map_err(|(_, error)| sql_error(error))
-}
-
-fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
-    let mut name = file.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
 }
 
 fn sql_error(error: rusqlite::Error) -> io::Error {

@@ -12,7 +12,8 @@ use rusqlite::types::{FromSql, Value, ValueRef};
 use rusqlite::{Connection, Result, params_from_iter};
 
 use super::bindable::bindable;
-use super::errors::{refused, sql_error};
+use super::errors::refused;
+use super::limits::ValueLimit;
 use super::sql::is_any_of;
 
 const USE_COMMAND: &str = "put the value into the command";
@@ -38,8 +39,6 @@ const DATE_KEYWORDS: [(&str, &str); 3] =
 
 /// Converts a parameter in milliseconds into a time that behaves like `'now'`.
 const NOW: &str = "strftime('%Y-%m-%d %H:%M:%fZ', ? / 1000.0, 'unixepoch')";
-/// SQLite's default limit on the length of a value.
-const MAX_BLOB_BYTES: i64 = 1_000_000_000;
 
 /// The time and the random numbers of the current call.
 #[derive(Debug, Default)]
@@ -81,7 +80,7 @@ impl DateFunctions {
 }
 
 impl Inputs {
-    pub(super) fn install(db: &Connection) -> Result<Arc<Mutex<Self>>> {
+    pub(super) fn install(db: &Connection, limit: &Arc<ValueLimit>) -> Result<Arc<Mutex<Self>>> {
         let inputs = Arc::new(Mutex::new(Self::default()));
         let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
         for (name, arguments, remedy) in REFUSED_FUNCTIONS {
@@ -106,8 +105,9 @@ impl Inputs {
             Ok(shared.lock().next_random().cast_signed().max(-i64::MAX))
         })?;
         let shared = Arc::clone(&inputs);
+        let limit = Arc::clone(limit);
         db.create_scalar_function("randomblob", 1, flags, move |call| {
-            shared.lock().random_blob(call.get_raw(0))
+            shared.lock().random_blob(call.get_raw(0), &limit)
         })?;
         Ok(inputs)
     }
@@ -153,13 +153,13 @@ impl Inputs {
         mix(mix(state) ^ (self.seed >> 64) as u64)
     }
 
-    fn random_blob(&mut self, len: ValueRef<'_>) -> Result<Vec<u8>> {
+    fn random_blob(&mut self, len: ValueRef<'_>, limit: &ValueLimit) -> Result<Vec<u8>> {
         let len = match len {
             ValueRef::Integer(len) => len,
             other => self.builtin("SELECT coalesce(CAST(? AS INTEGER), 0)", &[other])?,
         };
-        if len > MAX_BLOB_BYTES {
-            return Err(sql_error("string or blob too big"));
+        if len > limit.bytes().into() {
+            return Err(limit.error());
         }
         let mut blob = vec![0_u8; len.max(1) as usize];
         for chunk in blob.chunks_mut(8) {

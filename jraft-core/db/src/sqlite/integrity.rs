@@ -2,18 +2,20 @@
 //!
 //! An index is *stale* if it does not match its table, although all pages are well formed. That
 //! happens on all members at once when a function or a collation in its definition changes. SQLite
-//! reports both as corruption, but only malformed pages may stop a member.
+//! reports both as corruption, but only bad pages make a member corrupt.
 
 use std::collections::BTreeSet;
 use std::io;
 
 use jraft_core::GroupId;
+use jraft_sqlite_vfs::check_pages_of;
 use parking_lot::Mutex;
 use rusqlite::{Connection, ErrorCode};
 
 use super::connection::{BUSY_TIMEOUT, Connector};
 use super::dump::{self, quote};
-use super::errors::{MissingIndexEntry, corruption, io_error, is_caused_by};
+use super::errors::{MissingIndexEntry, corruption, io_error, is_caused_by, is_corruption};
+use super::header_table::{self, Field};
 use super::sql;
 
 /// A stale index causes a message for each row, and must not hide the other indexes.
@@ -55,7 +57,7 @@ impl Integrity {
         Self { connector, checking: Mutex::new(()), state: Mutex::default() }
     }
 
-    /// Checks all pages and indexes. Fails if a page is malformed.
+    /// Checks all pages and indexes. Fails if a page is bad or malformed.
     pub(super) fn verify(&self) -> io::Result<()> {
         let _checking = self.checking.lock();
         self.check().map(drop)
@@ -64,7 +66,7 @@ impl Integrity {
     /// Returns the message for a statement that has failed with `error`, if a stale index is the
     /// cause. Otherwise fails. The first call reads the whole database.
     pub(super) fn explain(&self, error: io::Error) -> io::Result<String> {
-        if error.kind() != io::ErrorKind::InvalidData {
+        if !is_corruption(&error) || self.connector.vfs.check_pages().is_err() {
             return Err(error);
         }
         match self.find_stale_indexes()? {
@@ -133,14 +135,8 @@ impl Integrity {
         // On a connection that has been used, FTS5 would check against an outdated cache. One that
         // is read-only skips `CHECK` constraints, whose result may depend on the time.
         let db = self.connector.read_only().map_err(io_error)?;
-        db.execute_batch("BEGIN").map_err(io_error)?;
-        let mut statement = db.prepare(CHECK).map_err(io_error)?;
-        let mut findings = Findings::default();
-        for message in statement.query_map([], |row| row.get::<_, String>(0)).map_err(io_error)? {
-            findings.add(&message.map_err(io_error)?)?;
-        }
-        let overfull = overfull_partial_indexes(&db, /* table */ None).map_err(io_error)?;
-        findings.stale_indexes.extend(overfull);
+        let findings = Findings::of(&db);
+        let findings = check_pages_of(&db).and(findings)?;
 
         let mut state = self.state.lock();
         if state.generation == generation {
@@ -151,6 +147,18 @@ impl Integrity {
 }
 
 impl Findings {
+    fn of(db: &Connection) -> io::Result<Self> {
+        db.execute_batch("BEGIN").map_err(io_error)?;
+        let mut statement = db.prepare(CHECK).map_err(io_error)?;
+        let mut findings = Self::default();
+        for message in statement.query_map([], |row| row.get::<_, String>(0)).map_err(io_error)? {
+            findings.add(&message.map_err(io_error)?)?;
+        }
+        let overfull = overfull_partial_indexes(db, /* table */ None).map_err(io_error)?;
+        findings.stale_indexes.extend(overfull);
+        Ok(findings)
+    }
+
     /// Adds a message of the check. Fails if it is about malformed pages.
     fn add(&mut self, message: &str) -> io::Result<()> {
         let shortened = &message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)];
@@ -190,8 +198,8 @@ impl Findings {
 /// A statement can miss rows in a stale index without an error. A leader with one would therefore
 /// write other rows than a member that has rebuilt or imported it.
 pub(super) fn rebuild_after_upgrade(db: &Connection) -> rusqlite::Result<()> {
-    let is_current = "SELECT 1 FROM jraft_header WHERE id = 1 AND value = sqlite_version()";
-    if db.prepare(is_current)?.exists([])? {
+    let built_by: Option<String> = header_table::get(db, Field::SqliteVersion)?;
+    if built_by.as_deref() == Some(rusqlite::version()) {
         return Ok(());
     }
     // An expression has the column number -2, and a generated column is hidden.
@@ -205,7 +213,7 @@ pub(super) fn rebuild_after_upgrade(db: &Connection) -> rusqlite::Result<()> {
     // One index that cannot be rebuilt must not leave the others stale.
     let results: Vec<_> = indexes.iter().map(rebuild).collect();
     results.into_iter().collect::<rusqlite::Result<()>>()?;
-    db.execute_batch("REPLACE INTO jraft_header VALUES(1, sqlite_version())")
+    header_table::put(db, Field::SqliteVersion, rusqlite::version())
 }
 
 /// Returns the partial indexes of `table`, or of all tables, that have more entries than rows meet

@@ -148,13 +148,17 @@
 mod bindable;
 mod compaction;
 mod connection;
+mod conversion;
 mod database;
+mod directory;
 mod dump;
 mod errors;
 mod extensions;
 mod files;
 mod functions;
+mod header_table;
 mod integrity;
+mod limits;
 mod operator;
 mod parameters;
 mod prepare;
@@ -173,9 +177,8 @@ mod virtual_tables;
 mod wal_file;
 mod writer;
 
-use std::fs::{self, File};
+use std::fmt;
 use std::io::{self, BufRead, Write};
-use std::path::Path;
 use std::sync::Arc;
 
 use jraft_core::ApplyError;
@@ -184,31 +187,34 @@ use jraft_core::store::{Call, Interrupt, Location, Recording, Store};
 use parking_lot::Mutex;
 pub use rusqlite;
 
-use self::connection::Connector;
-pub(crate) use self::database::DATABASE_FILE;
-use self::database::{Database, MAX_WAL_BYTES, WAL_FILE, WAL_INDEX_FILE};
-use self::errors::{io_error, retry_if_transient};
+use self::connection::BUSY_TIMEOUT;
+use self::database::Database;
+pub(crate) use self::directory::DATABASE_FILE;
+use self::directory::{Directory, Replacement};
+use self::errors::{corruption, is_corruption, retry_if_transient};
 pub use self::files::{FileOptions, backup_to_file, file_to_backup};
 pub use self::query::Query;
 pub use self::statement::{MappedRows, Rows, Statement};
 pub use self::transaction::Transaction;
 pub use self::view::View;
-use crate::files::{DirLock, remove_if_exists};
-
-/// The database that an import builds, until it is complete.
-const IMPORT_FILE: &str = "state.sqlite-import";
-/// An incomplete import is deleted, so it needs no journal, and writes most pages only once.
-const IMPORT_SETTINGS: &str =
-    "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -16384";
 
 /// The [`Store`] on SQLite.
-#[derive(Debug)]
 pub struct Sqlite {
     location: Location,
-    connector: Connector,
-    /// Replaced by `clear` and `import`.
-    database: Mutex<Arc<Database>>,
-    lock: DirLock,
+    state: Mutex<State>,
+    /// Why the database has no checksums, if its conversion has failed.
+    conversion_failure: Mutex<Option<String>>,
+    /// Dropped last, because it has the lock.
+    directory: Directory,
+}
+
+#[derive(Clone, Debug)]
+enum State {
+    Open(Arc<Database>),
+    /// The files are too corrupt to be opened, as this message describes.
+    Corrupt(String),
+    /// A replacement of the files has begun, and has yet to succeed.
+    Closed,
 }
 
 impl Sqlite {
@@ -235,50 +241,81 @@ impl Sqlite {
     ///
     /// # Errors
     /// Fails if `prepare` does, sets `case_sensitive_like` or selects an encoding other than UTF-8,
-    /// if the database is corrupt or in use, if its file was not created by this store, or if the
+    /// if the database is in use, if its file was not created by this store, or if the
     /// program has linked an SQLite before 3.51.
     pub fn open_with(
         location: &Location,
         prepare: impl Fn(&rusqlite::Connection) -> rusqlite::Result<()> + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let dir = location.dir()?;
-        let lock = DirLock::acquire(&dir)?;
-        let group = location.group().clone();
-        let connector = Connector::new(dir.join(DATABASE_FILE), group, Arc::new(prepare))?;
-        let database = Mutex::new(Database::open(&connector)?);
-        remove_if_exists(&dir.join(IMPORT_FILE))?;
-        lock.sync()?;
-        Ok(Self { location: location.clone(), connector, database, lock })
+        let directory = Directory::lock(location, Arc::new(prepare))?;
+        let state = match directory.open_database() {
+            Err(error) if is_corruption(&error) => State::Corrupt(error.to_string()),
+            result => State::Open(result?),
+        };
+        Ok(Self {
+            location: location.clone(),
+            state: Mutex::new(state),
+            conversion_failure: Mutex::default(),
+            directory,
+        })
     }
 
-    fn database(&self) -> Arc<Database> {
-        Arc::clone(&self.database.lock())
-    }
-
-    /// Deletes the files. Then opens the database in the file `replacement`, or else an empty one.
-    ///
-    /// On Unix, open views continue to read the deleted files. Windows does not delete a file that
-    /// SQLite has open, so there this fails without effect until all views are closed.
-    fn replace_database(&self, replacement: Option<&Path>) -> io::Result<()> {
-        let path = self.connector.path();
-        // The new files may need the space and the file descriptors of the old ones.
-        self.database().close_idle();
-
-        // SQLite discards a log without its database, but the reverse could be a corrupt state.
-        remove_if_exists(path)?;
-        self.lock.sync()?;
-        self.database().wal.close();
-        remove_if_exists(&path.with_file_name(WAL_FILE))?;
-        remove_if_exists(&path.with_file_name(WAL_INDEX_FILE))?;
-        self.lock.sync()?;
-
-        if let Some(replacement) = replacement {
-            fs::rename(replacement, path)?;
+    fn database(&self) -> io::Result<Arc<Database>> {
+        match &*self.state.lock() {
+            State::Open(database) => Ok(Arc::clone(database)),
+            State::Corrupt(description) => Err(corruption(description)),
+            State::Closed => {
+                Err(io::Error::new(io::ErrorKind::ResourceBusy, "the database is being replaced"))
+            }
         }
-        let database = Database::open(&self.connector)?;
-        self.lock.sync()?;
-        *self.database.lock() = database;
+    }
+
+    /// Deletes the database. Open views continue to read it.
+    fn delete_database(&self) -> io::Result<()> {
+        let database = self.database().ok();
+        // The new files may need the space and the file descriptors of the old ones.
+        database.iter().for_each(|database| database.close_idle());
+        // A log without its database is discarded, but the reverse could be a corrupt state.
+        self.directory.delete_database()?;
+        self.close();
+        self.directory.delete_wal()
+    }
+
+    fn close(&self) {
+        let previous = std::mem::replace(&mut *self.state.lock(), State::Closed);
+        if let State::Open(database) = previous {
+            database.close_idle();
+            database.wal.close();
+        }
+    }
+
+    fn open_in_place_of_closed(&self, database: io::Result<Arc<Database>>) -> io::Result<()> {
+        *self.state.lock() = State::Open(database?);
         Ok(())
+    }
+
+    /// Builds a copy with checksums, and empties the log so that the copy can take over.
+    fn prepare_conversion(&self, database: &Database) -> io::Result<Replacement> {
+        let copy = conversion::copy(database, &self.directory, &self.location)?;
+        database.readers.close_idle();
+        if !database.truncate_wal(BUSY_TIMEOUT)? {
+            return Err(io::Error::other("another program is reading the database"));
+        }
+        Ok(copy)
+    }
+}
+
+impl Drop for Sqlite {
+    fn drop(&mut self) {
+        if let State::Open(database) = self.state.get_mut() {
+            database.empty_wal_if_written();
+        }
+    }
+}
+
+impl fmt::Debug for Sqlite {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Sqlite({})", self.directory.path().display())
     }
 }
 
@@ -290,8 +327,30 @@ impl Store for Sqlite {
         Self::open_with(location, |_| Ok(()))
     }
 
+    fn upgrade(&self, log: &slog::Logger) -> io::Result<()> {
+        let database = self.database()?;
+        if database.has_checksums() {
+            return Ok(());
+        }
+        slog::info!(log, "adding checksums to the database"; "bytes" => self.directory.size());
+        let copy = match self.prepare_conversion(&database) {
+            Ok(copy) => copy,
+            Err(error) => {
+                *self.conversion_failure.lock() = Some(error.to_string());
+                return Ok(());
+            }
+        };
+        drop(database);
+        self.close();
+        let database = self.directory.replace(copy).or_else(|error| {
+            *self.conversion_failure.lock() = Some(error.to_string());
+            self.directory.open_database()
+        });
+        self.open_in_place_of_closed(database)
+    }
+
     fn begin(&self) -> io::Result<Transaction> {
-        self.database().begin_with_retained().map_err(retry_if_transient)
+        self.database()?.begin_with_retained().map_err(retry_if_transient)
     }
 
     fn record(
@@ -300,7 +359,7 @@ impl Store for Sqlite {
         call: &Call,
         run: &mut dyn FnMut() -> Result<(), ApplyError>,
     ) -> io::Result<Recording> {
-        let database = self.database();
+        let database = self.database()?;
         let result = transaction.record(call, run).and_then(|recording| {
             database.check_room_to_commit(transaction, &recording, &self.location)?;
             Ok(recording)
@@ -318,29 +377,30 @@ impl Store for Sqlite {
     }
 
     fn replay(&self, transaction: &Transaction, writes: &[u8]) -> io::Result<()> {
-        let result = transaction.writer().replay(writes);
-        let result = result.map_err(|error| self.database().on_failed_replay(transaction, error));
-        result.map_err(retry_if_transient)
+        let writer = transaction.writer();
+        let Err(error) = writer.unless_bad_page(writer.replay(writes)) else { return Ok(()) };
+        Err(retry_if_transient(self.database()?.on_failed_replay(transaction, error)))
     }
 
     fn commit(&self, transaction: Transaction, header: &[u8]) -> io::Result<()> {
-        self.database().commit(transaction, header).map_err(retry_if_transient)
+        self.database()?.commit(transaction, header).map_err(retry_if_transient)
     }
 
     fn header(&self) -> io::Result<Option<Vec<u8>>> {
-        self.database().header()
+        self.database()?.header()
     }
 
     fn view(&self) -> io::Result<View> {
-        self.database().readers.view()
+        self.database()?.readers.view()
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.database().sync()
+        // Without an open database, no commit waits for this.
+        self.database().map_or_else(|_| self.directory.fsyncs.check(), |database| database.sync())
     }
 
     fn export(view: &View, output: &mut dyn Write) -> io::Result<()> {
-        dump::export(view, output)
+        view.unless_bad_page(dump::export(view, output))
     }
 
     fn export_for_hash(view: &View, output: &mut dyn Write) -> io::Result<()> {
@@ -348,25 +408,33 @@ impl Store for Sqlite {
     }
 
     fn import(&self, input: &mut dyn BufRead) -> io::Result<()> {
-        let file = self.connector.for_file(IMPORT_FILE);
-        let result =
-            build_database(&file, input).and_then(|()| self.replace_database(Some(file.path())));
-        // After a failure, a retry needs the space.
-        let removal = remove_if_exists(file.path());
-        result.and(removal).map_err(retry_if_transient)
+        let mut import = || {
+            let fsyncs = self.directory.fsyncs.clone();
+            let replacement = self.directory.build(fsyncs, |db| directory::import(db, input))?;
+            self.delete_database()?;
+            self.open_in_place_of_closed(self.directory.replace(replacement))
+        };
+        import().map_err(retry_if_transient)
     }
 
     fn clear(&self) -> io::Result<()> {
-        self.replace_database(None).map_err(retry_if_transient)
+        let result = self.delete_database();
+        let result =
+            result.and_then(|()| self.open_in_place_of_closed(self.directory.open_database()));
+        result.map_err(retry_if_transient)
     }
 
     fn maintain(&self) -> io::Result<()> {
         let is_low_on_space = self.location.disk_space().is_ok_and(|space| space.is_low);
-        self.database().maintain(is_low_on_space).map_err(retry_if_transient)
+        self.database()?.maintain(is_low_on_space).map_err(retry_if_transient)
     }
 
     fn start_read(view: &View) -> Interrupt {
         view.start_read()
+    }
+
+    fn end_read(view: &View) -> io::Result<()> {
+        view.unless_bad_page(Ok(()))
     }
 
     fn verify(view: &View) -> io::Result<()> {
@@ -374,11 +442,7 @@ impl Store for Sqlite {
     }
 
     fn size(&self) -> Option<u64> {
-        let size_of = |name| {
-            self.connector.path().with_file_name(name).metadata().map_or(0, |file| file.len())
-        };
-        // The log is larger only while a view is open.
-        Some(size_of(DATABASE_FILE) + size_of(IMPORT_FILE) + size_of(WAL_FILE).min(MAX_WAL_BYTES))
+        Some(self.directory.size())
     }
 
     fn engine(&self) -> Option<String> {
@@ -386,7 +450,17 @@ impl Store for Sqlite {
     }
 
     fn problems(&self) -> Vec<String> {
-        self.database().problems()
+        let Ok(database) = self.database() else { return Vec::new() };
+        let mut problems = database.problems();
+        if let Some(reason) = self.conversion_failure.lock().as_ref()
+            && !database.has_checksums()
+        {
+            problems.push(format!(
+                "the database is unprotected: its pages have no checksums, because its conversion \
+                 has failed: {reason}. The next start of this member tries again"
+            ));
+        }
+        problems
     }
 
     fn query_sql(view: &View, script: &str, result: &mut SqlResult) -> Result<(), ApplyError> {
@@ -396,17 +470,4 @@ impl Store for Sqlite {
     fn write_sql(db: &Transaction, script: &str, result: &mut SqlResult) -> Result<(), ApplyError> {
         operator::write(db, script, result)
     }
-}
-
-/// Writes the export in `input` into a new, durable database file.
-fn build_database(file: &Connector, input: &mut dyn BufRead) -> io::Result<()> {
-    remove_if_exists(file.path())?;
-    let db = file.writable().map_err(io_error)?;
-    // Linux may not report a failed writeback to a descriptor that is opened after it.
-    let handle = File::options().write(true).open(file.path())?;
-    db.execute_batch(IMPORT_SETTINGS).map_err(io_error)?;
-    writer::create_internal_tables(&db).map_err(io_error)?;
-    dump::import(&db, input)?;
-    drop(db);
-    file.vfs.fsync(|| handle.sync_all())
 }

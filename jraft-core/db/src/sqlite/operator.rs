@@ -30,7 +30,7 @@ pub(super) fn query(view: &View, script: &str, result: &mut SqlResult) -> Result
         }
         result.add_table(column_names(&statement))?;
         let mut rows = statement.query([])?;
-        while let Some(row) = rows.next()? {
+        while let Some(row) = rows.next().map_err(|error| view.explain(error))? {
             add_row(row, result)?;
         }
         Ok(())

@@ -30,6 +30,7 @@ use rusqlite::{Error, Result};
 use super::dump;
 use super::errors::{io_error, is_fault};
 use super::functions::Inputs;
+use super::limits::is_too_big;
 use super::rules::MIGRATION_HINT;
 use super::sql::Directive;
 use super::writer::{Outcome, Writer};
@@ -276,7 +277,7 @@ fn skip_rows(rows: &mut rusqlite::Rows<'_>) -> Result<()> {
 }
 
 fn failed(writer: &Writer, sql: &str, error: Error) -> io::Error {
-    if is_fault(&error) {
+    if is_fault(&error) || is_too_big(&error) {
         return io_error(error);
     }
     diverged(sql, &writer.explain(error).to_string().replace(MIGRATION_HINT, ""))

@@ -118,10 +118,14 @@ impl Transaction {
         let writer = self.writer();
         writer.check_not_aborted().map_err(io_error)?;
         writer.discard_unclaimed()?;
+        if call.max_bytes < usize::MAX {
+            writer.value_limit.make_room_for(call.max_bytes as u64);
+        }
         *self.recorder.borrow_mut() = Some(Recorder::new(call, writer));
         let result = run();
         let recorder = self.recorder.take().expect("calls of `record` must not be nested");
-        let recording = recorder.finish(writer, result).map_err(io_error)?;
+        let recording =
+            writer.unless_bad_page(recorder.finish(writer, result).map_err(io_error))?;
         if let Recording::Writes(writes) = &recording {
             writer.retained.borrow_mut().add(writes);
         }
@@ -157,10 +161,11 @@ impl Drop for Transaction {
             // A call may have changes that are in no recording.
             self.writer().abort();
         }
-        // A statement that the application has leaked makes the connection unusable.
+        // A bad page, or a statement that the application has leaked, makes the connection unusable.
         let writer = self.writer.take().filter(|writer| writer.retain_or_reset().is_ok());
         if let Some(writer) = writer
             && !writer.db.is_busy()
+            && writer.unless_bad_page(Ok(())).is_ok()
             && let Some(idle_writer) = self.idle_writer.upgrade()
         {
             *idle_writer.lock() = Some(writer);

@@ -6,12 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use jraft_core::store::Interrupt;
+use jraft_sqlite_vfs::check_pages_of;
 use parking_lot::Mutex;
 use rusqlite::{CachedStatement, Connection, Params, Result, Row};
 
 use super::connection::Connector;
-use super::errors::io_error;
+use super::errors::{corruption, io_error, is_corruption};
 use super::integrity::Integrity;
+use super::limits::{ValueLimit, lift_value_limit};
 use super::rules::Rules;
 use super::{sql, virtual_tables};
 
@@ -39,6 +41,7 @@ pub struct View {
 struct Reader {
     db: Connection,
     rules: Arc<Rules>,
+    value_limit: Arc<ValueLimit>,
 }
 
 /// The state of one view that other threads change. The connection's next view gets a new one.
@@ -61,7 +64,7 @@ impl Read {
 impl View {
     /// Prepares one statement.
     pub fn prepare(&self, sql: &str) -> Result<CachedStatement<'_>> {
-        let Reader { db, rules } = self.reader();
+        let Reader { db, rules, .. } = self.reader();
         rules.take_refusal();
         db.prepare_cached(sql::trim_start(sql)).map_err(|error| rules.explain(error))
     }
@@ -77,8 +80,9 @@ impl View {
 }
 
 impl View {
-    /// Makes this view interruptible, which that of an export is not.
+    /// Makes this view interruptible, and limits its values. Neither applies to that of an export.
     pub(super) fn start_read(&self) -> Interrupt {
+        self.reader().value_limit.apply(self);
         self.read.is_interruptible.store(true, Ordering::Relaxed);
         let read = Arc::clone(&self.read);
         Box::new(move || read.is_interrupted.store(true, Ordering::Relaxed))
@@ -87,12 +91,23 @@ impl View {
     /// Checks the current state of the database, unless that is closed. See [`Integrity::verify`].
     pub(super) fn verify(&self) -> io::Result<()> {
         let Some(readers) = self.readers.upgrade() else { return Ok(()) };
+        readers.check_not_corrupt()?;
         readers.integrity.verify().inspect_err(|error| readers.remember_corruption(error))
     }
 
     pub(super) fn export_for_hash(&self, output: &mut dyn Write) -> io::Result<()> {
-        let Reader { db, rules } = self.reader();
-        rules.suspended(|| virtual_tables::export_for_hash(db, output))
+        let Reader { db, rules, .. } = self.reader();
+        self.unless_bad_page(rules.suspended(|| virtual_tables::export_for_hash(db, output)))
+    }
+
+    /// Returns `result`, unless a query of this view has met a bad page.
+    pub(super) fn unless_bad_page(&self, result: io::Result<()>) -> io::Result<()> {
+        check_pages_of(self).and(result)
+    }
+
+    /// Adds what the store knows about the cause of an error of a query.
+    pub(super) fn explain(&self, error: rusqlite::Error) -> rusqlite::Error {
+        self.reader().value_limit.explain(error)
     }
 
     const fn reader(&self) -> &Reader {
@@ -110,7 +125,9 @@ impl Deref for View {
 
 impl Drop for View {
     fn drop(&mut self) {
+        // SQLite may have ignored a bad page, and kept what it has loaded without it.
         if let Some(reader) = self.reader.take()
+            && check_pages_of(&reader.db).is_ok()
             && let Some(readers) = self.readers.upgrade()
             && let Err(error) = readers.give_back(reader)
             && let Err(error) = readers.integrity.explain(io_error(error))
@@ -128,7 +145,7 @@ pub(super) struct Readers {
     idle: Mutex<Vec<Reader>>,
     /// The open views, which the library limits in number.
     reads: Mutex<Vec<Weak<Read>>>,
-    /// The first corruption that a view has found.
+    /// The first malformed page that a view has found. The VFS records the bad ones.
     corruption: OnceLock<String>,
 }
 
@@ -146,7 +163,7 @@ impl Readers {
 
     pub(super) fn view(self: &Arc<Self>) -> io::Result<View> {
         let read = Arc::new(Read::default());
-        let reader = self.begin(Arc::clone(&read)).map_err(io_error);
+        let reader = self.begin(Arc::clone(&read)).map_err(|error| self.connector.io_error(error));
         let reader = reader.inspect_err(|error| self.remember_corruption(error))?;
         let mut reads = self.reads.lock();
         reads.retain(|read| read.strong_count() > 0);
@@ -155,10 +172,11 @@ impl Readers {
         Ok(View { reader: Some(reader), read, readers: Arc::downgrade(self) })
     }
 
-    /// Fails if a view has found the database corrupt.
+    /// Fails if any connection has met a bad page, or a view a malformed one.
     pub(super) fn check_not_corrupt(&self) -> io::Result<()> {
+        self.connector.vfs.check_pages()?;
         match self.corruption.get() {
-            Some(message) => Err(io::Error::new(io::ErrorKind::InvalidData, message.clone())),
+            Some(message) => Err(corruption(message)),
             None => Ok(()),
         }
     }
@@ -191,9 +209,11 @@ impl Readers {
             Some(reader) => reader,
             None => {
                 let mut db = self.connector.read_only()?;
-                Reader { rules: Rules::install(&mut db)?, db }
+                let value_limit = Arc::clone(&self.connector.value_limit);
+                Reader { rules: Rules::install(&mut db)?, db, value_limit }
             }
         };
+        lift_value_limit(&reader.db);
         reader.rules.control(&reader.db, "BEGIN")?;
         // SQLite chooses the state at the first read, not at `BEGIN`.
         reader.db.prepare_cached("SELECT 1 FROM sqlite_schema")?.exists([])?;
@@ -216,7 +236,7 @@ impl Readers {
     }
 
     fn remember_corruption(&self, error: &io::Error) {
-        if error.kind() == io::ErrorKind::InvalidData {
+        if is_corruption(error) {
             self.corruption.get_or_init(|| error.to_string());
         }
     }

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
-use jraft_sqlite_vfs::Vfs;
+use jraft_sqlite_vfs::Fsyncs;
 use parking_lot::RwLock;
 
 const REWRITE_BUFFER_BYTES: usize = 256 << 10;
@@ -26,7 +26,7 @@ impl WalFile {
     ///
     /// This must precede the first connection, which would index pages that can still vanish.
     /// SQLite has no locks on this file, so closing it releases none.
-    pub(super) fn rewrite(path: &Path, vfs: &Vfs) -> io::Result<()> {
+    pub(super) fn rewrite(path: &Path, fsyncs: &Fsyncs) -> io::Result<()> {
         let mut input = match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             result => result?,
@@ -36,7 +36,7 @@ impl WalFile {
         let mut buffer = vec![0; REWRITE_BUFFER_BYTES];
         loop {
             match input.read(&mut buffer)? {
-                0 => return vfs.fsync(|| output.sync_data()),
+                0 => return fsyncs.run(|| output.sync_data()),
                 len => output.write_all(&buffer[..len])?,
             }
         }

@@ -2,6 +2,8 @@
 
 #[path = "../../src/sqlite/bindable.rs"]
 mod bindable;
+mod conversion;
+mod corruption;
 mod equality;
 mod exports;
 mod extensions;

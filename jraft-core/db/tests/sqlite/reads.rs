@@ -1,8 +1,7 @@
-//! Views: their interruption, and the corruption that they find.
+//! Views, and their interruption.
 
-use std::io::ErrorKind;
 use std::sync::mpsc;
-use std::{fs, thread};
+use std::thread;
 
 use jraft_core::store::Store;
 use jraft_db::sqlite::rusqlite::functions::FunctionFlags;
@@ -13,20 +12,6 @@ use crate::support::assert_contains;
 
 fn is_usable(view: &View) -> bool {
     view.query_row("SELECT 1", [], |_| Ok(())).is_ok()
-}
-
-/// Returns a member whose only copy of a table with an index has been changed by `damage`.
-fn damaged(damage: impl FnOnce(&mut [u8])) -> Member {
-    let original = Member::with_schema(&format!(
-        "CREATE TABLE t AS {NUMBERS} SELECT 'row ' || i || ' end' AS a FROM n LIMIT 2000;
-         CREATE INDEX i ON t(a)"
-    ));
-    // An import leaves the write-ahead log empty, and the index at the end of the file.
-    let member = original.copy();
-    let mut bytes = fs::read(member.file("state.sqlite")).unwrap();
-    damage(&mut bytes);
-    fs::write(member.file("state.sqlite"), bytes).unwrap();
-    member
 }
 
 #[test]
@@ -93,34 +78,4 @@ fn read_that_keeps_log_large_is_interrupted_unless_export_does_too() {
     member.store.maintain().unwrap();
     assert!(member.store.problems().is_empty());
     assert!(member.wal_bytes() < 1 << 20);
-}
-
-#[test]
-fn corruption_that_read_ignores_fails_maintenance() {
-    let member = damaged(|bytes| bytes.rchunks_mut(4096).next().unwrap().fill(0xff));
-    let view = member.store.view().unwrap();
-    let query = "SELECT max(length(a)) FROM t INDEXED BY i WHERE a > ''";
-    assert_contains(view.query_row(query, [], |_| Ok(())).unwrap_err(), "malformed");
-    assert!(is_usable(&view));
-    drop(view);
-    assert_eq!(member.store.maintain().unwrap_err().kind(), ErrorKind::InvalidData);
-}
-
-#[test]
-fn verify_reports_changed_bit_in_index() {
-    let member = damaged(|bytes| {
-        let position = bytes.windows(11).rposition(|text| text == b"row 777 end").unwrap();
-        bytes[position + 10] ^= 1;
-    });
-    assert_eq!(member.text("SELECT a FROM t NOT INDEXED WHERE rowid = 777"), "row 777 end");
-    Sqlite::verify(&member.store.view().unwrap()).unwrap();
-    assert_contains(member.store.problems().concat(), "the index i does not match its table");
-}
-
-#[test]
-fn verify_fails_on_malformed_page() {
-    let member = damaged(|bytes| bytes.rchunks_mut(4096).next().unwrap().fill(0xff));
-    let error = Sqlite::verify(&member.store.view().unwrap()).unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::InvalidData);
-    member.store.maintain().unwrap_err();
 }

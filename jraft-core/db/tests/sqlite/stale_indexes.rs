@@ -4,9 +4,10 @@ use std::io::ErrorKind;
 
 use jraft_core::store::Store;
 use jraft_db::sqlite::Sqlite;
-use jraft_db::sqlite::rusqlite::Connection;
+use jraft_db::sqlite::rusqlite::OpenFlags;
+use jraft_sqlite_vfs::{Fsyncs, Vfs};
 
-use super::{Member, with_function};
+use super::{Member, location, with_function};
 use crate::support::assert_contains;
 
 /// The indexes are partial, because newer versions of SQLite find a row under its old key.
@@ -49,14 +50,17 @@ fn first_start_with_another_version_of_sqlite_rebuilds_indexes() {
     let member = first_release();
     member.migrate("ALTER TABLE t ADD c AS (bucket(a)); CREATE INDEX on_column ON t(c)").unwrap();
     member.migrate("CREATE INDEX on_expression ON t(bucket(a))").unwrap();
-    let file = Connection::open(member.file("state.sqlite")).unwrap();
-    let set_version = "UPDATE jraft_header SET value = '3.0.0' WHERE value = sqlite_version()";
-    assert_eq!(file.execute(set_version, []).unwrap(), 1);
-    drop(file);
+    let Member { store, dir } = member;
+    drop(store);
+    let path = location(&dir).dir().unwrap().join("state.sqlite");
+    let vfs = Vfs::for_database(&path, Fsyncs::default()).unwrap();
+    let set_version = "UPDATE jraft_header SET data = '3.0.0' WHERE data = sqlite_version()";
+    assert_eq!(vfs.connect(&path, OpenFlags::default()).unwrap().execute(set_version, []), Ok(1));
 
-    let member = member.restart(with_function("bucket", |number| (number + 5) / 10));
-    Sqlite::verify(&member.store.view().unwrap()).unwrap();
-    assert_eq!(member.store.problems(), [""; 0]);
+    let changed = with_function("bucket", |number| (number + 5) / 10);
+    let store = Sqlite::open_with(&location(&dir), changed).unwrap();
+    Sqlite::verify(&store.view().unwrap()).unwrap();
+    assert_eq!(store.problems(), [""; 0]);
 }
 
 #[test]

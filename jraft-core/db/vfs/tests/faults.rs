@@ -10,7 +10,8 @@ use std::{fs, io};
 
 use jraft_core::store::{Call, CallKind, Location, Recording, Store};
 use jraft_db::sqlite::Sqlite;
-use jraft_db::sqlite::rusqlite::{self, Connection};
+use jraft_db::sqlite::rusqlite::{self, Connection, OpenFlags};
+use jraft_sqlite_vfs::{Fsyncs, Vfs};
 use tempfile::TempDir;
 
 const DATABASE: &str = "state.sqlite";
@@ -24,6 +25,10 @@ thread_local! {
     static FAILING_FSYNC: Cell<Option<&'static str>> = const { Cell::new(None) };
     /// The error of every `pwrite`.
     static WRITE_ERROR: Cell<Option<c_int>> = const { Cell::new(None) };
+    /// Whether `pwrite` skips a block of each temporary file, as if its writeback had failed.
+    static LOSES_TEMPORARY_WRITES: Cell<bool> = const { Cell::new(false) };
+    /// The offset of a bad sector in every file.
+    static BAD_SECTOR: Cell<Option<i64>> = const { Cell::new(None) };
     /// The files that were written with `pwrite`, and not fsynced since.
     static UNSYNCED: RefCell<Vec<PathBuf>> = const { RefCell::new(Vec::new()) };
 }
@@ -60,9 +65,25 @@ unsafe extern "C" fn pwrite64(fd: c_int, buffer: *const c_void, len: usize, offs
         return fail_with(errno) as isize;
     }
     let path = path_of(fd);
+    if LOSES_TEMPORARY_WRITES.get() && is_temporary(&path) && offset == 8192 {
+        return len as isize;
+    }
     UNSYNCED.with_borrow_mut(|files| files.extend((!files.contains(&path)).then_some(path)));
     // SAFETY: The arguments are those of the caller.
     unsafe { libc::syscall(libc::SYS_pwrite64, fd, buffer, len, offset) as isize }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn pread64(fd: c_int, buffer: *mut c_void, len: usize, offset: i64) -> isize {
+    if BAD_SECTOR.get().is_some_and(|bad| (offset..offset + len as i64).contains(&bad)) {
+        return fail_with(libc::EIO) as isize;
+    }
+    // SAFETY: The arguments are those of the caller.
+    unsafe { libc::syscall(libc::SYS_pread64, fd, buffer, len, offset) as isize }
+}
+
+fn is_temporary(file: &Path) -> bool {
+    file.to_str().unwrap().ends_with(" (deleted)")
 }
 
 struct Disk(TempDir);
@@ -170,8 +191,10 @@ fn failed_sync_is_final_and_fails_open_views() {
 #[test]
 fn open_fails_unless_it_persists_the_log_again() {
     let (disk, store) = Disk::with_store();
+    // This view keeps the commit in the log.
+    let view = store.view().unwrap();
     write(&store, SMALL_ROW).unwrap();
-    drop(store);
+    drop((store, view));
     let modified = || disk.path(WAL).metadata().unwrap().modified().unwrap();
     let long_ago = std::time::UNIX_EPOCH;
     fs::File::open(disk.path(WAL)).unwrap().set_modified(long_ago).unwrap();
@@ -224,8 +247,9 @@ fn application_cannot_disable_fsyncs() {
     let (disk, store) = Disk::with_store();
     write(&store, "CREATE INDEX large ON t(hex(value))").unwrap();
     drop(store);
-    let db = Connection::open(disk.path(DATABASE)).unwrap();
-    db.execute_batch("UPDATE jraft_header SET value = 'old' WHERE id = 1").unwrap();
+    let vfs = Vfs::for_database(&disk.path(DATABASE), Fsyncs::default()).unwrap();
+    let db = vfs.connect(&disk.path(DATABASE), OpenFlags::default()).unwrap();
+    db.execute_batch("REPLACE INTO jraft_header VALUES(1, 'old')").unwrap();
     drop(db);
 
     let prepare = |db: &Connection| db.execute_batch("PRAGMA synchronous = OFF");
@@ -255,7 +279,7 @@ fn temporary_dirs_of(work: impl FnOnce()) -> Vec<PathBuf> {
     UNSYNCED.take();
     work();
     let mut files = UNSYNCED.take();
-    files.retain(|file| file.to_str().unwrap().ends_with(" (deleted)"));
+    files.retain(|file| is_temporary(file));
     files.iter().map(|file| file.parent().unwrap().to_owned()).collect()
 }
 
@@ -280,4 +304,27 @@ fn large_work_uses_temporary_files_beside_its_own_database() {
         });
         assert_eq!(temporary_dirs_of(|| write(store, SMALL_ROW).unwrap()), Vec::<PathBuf>::new());
     }
+}
+
+#[test]
+fn lost_write_of_temporary_file_fails_its_statement() {
+    let (_disk, store) = Disk::with_store();
+    write(&store, &"INSERT INTO t SELECT randomblob(1000000) FROM t;".repeat(3)).unwrap();
+    LOSES_TEMPORARY_WRITES.set(true);
+    let error = write(&store, "CREATE INDEX large ON t(value)").unwrap_err();
+    assert!(error.to_string().contains("disk I/O error"), "{error}");
+
+    LOSES_TEMPORARY_WRITES.set(false);
+    write(&store, "CREATE INDEX large ON t(value)").unwrap();
+    store.maintain().unwrap();
+    assert_eq!(count(&store), Ok(8));
+}
+
+#[test]
+fn bad_sector_is_bad_page() {
+    let (_disk, store) = Disk::with_store();
+    BAD_SECTOR.set(Some(1_000_000));
+    let error = Sqlite::export(&store.view().unwrap(), &mut io::sink()).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+    assert!(error.to_string().contains("cannot be read: Input/output error"), "{error}");
 }

@@ -148,7 +148,7 @@ impl<A: App> RoundEvaluator for AppRound<A> {
         let bytes = Bytes::copy_from_slice(command);
         let reply = apply_standalone(self.0.machine(), context.entry, bytes)
             .map_err(|error| io::Error::other(error.to_string()))?;
-        Ok(Evaluation { writes: command.to_vec(), reply, ends_round: false })
+        Ok(Evaluation { writes: command.to_vec(), reply, ..Evaluation::default() })
     }
 
     fn time(&mut self, _: &EvaluationContext) -> io::Result<Evaluation> {

@@ -231,6 +231,9 @@ pub struct AppendEntriesRequest {
     /// Whether the target node is a voter that has rejected the leader's history ID. It may have
     /// created a second group. Only set in heartbeats (extension).
     pub is_voter_of_other_history: bool,
+    /// Whether the leader's database has just passed a full check, and may replace the corrupt one
+    /// of the target node. Only set in heartbeats (extension).
+    pub offers_repair: bool,
     /// The leader's estimate of the time that the links and disks take to commit an entry and to
     /// persist it on the target node, in milliseconds. Only set in heartbeats (extension).
     pub commit_latency_ms: u32,

@@ -94,6 +94,8 @@ pub struct MemberReport {
     /// Whether it has recently given up the leadership because of a problem of its own. Only set in
     /// heartbeat responses.
     pub is_quarantined: bool,
+    /// Whether it has found its database corrupt. Only set in heartbeat responses.
+    pub is_corrupt: bool,
 }
 
 /// A member's measurements of its links and its disk, by which a leader compares the voters.

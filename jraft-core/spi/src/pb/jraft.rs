@@ -410,6 +410,8 @@ pub struct AppendEntriesRequest {
     pub commit_latency_ms: ::core::option::Option<u32>,
     #[prost(bool, optional, tag = "132")]
     pub voter_of_other_history: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "133")]
+    pub offers_repair: ::core::option::Option<bool>,
     #[prost(uint64, optional, tag = "122")]
     pub start_method: ::core::option::Option<u64>,
 }
@@ -455,6 +457,8 @@ pub struct AppendEntriesResponse {
     pub write_ms: ::core::option::Option<u32>,
     #[prost(bool, optional, tag = "136")]
     pub quarantined: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "137")]
+    pub corrupt: ::core::option::Option<bool>,
     #[prost(uint64, optional, tag = "140")]
     pub applied_index: ::core::option::Option<u64>,
     #[prost(string, optional, tag = "141")]

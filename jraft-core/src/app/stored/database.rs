@@ -12,6 +12,7 @@ use jraft_spi::format::Format;
 use jraft_spi::{RaftError, Status};
 
 use super::backoff::{AbortBackoff, PauseRetry};
+use super::corruption::{self, Corruption};
 use super::evaluation::{self, StoredRound};
 use super::space::{FullDiskRetry, UntilDiskFull};
 use super::{Store, StoredApp, TransactionOf, ViewOf};
@@ -22,6 +23,7 @@ use crate::service::Location;
 use crate::state_machine::{
     ApplyContext, ApplyError, DATABASE_FILE, Database, EntryWrites, GroupTime, PendingSync,
     Position, RoundEvaluator, SaveSnapshot, SnapshotReader, SnapshotWriter, can_retry,
+    is_corruption,
 };
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::worker::fsm::shutdown_status;
@@ -50,8 +52,9 @@ pub(in crate::app) struct StoredDatabase<A: StoredApp> {
     weak_store: Arc<OnceLock<Weak<DynStore<A>>>>,
     /// Whether the database had a schema when it was opened. Shared with the handles.
     was_migrated: Arc<AtomicBool>,
-    /// A fault of the database that no entry has caused. The next maintenance stops the node.
+    /// An I/O error of the database that no entry has caused. The next maintenance stops the node.
     fault: Arc<OnceLock<String>>,
+    corruption: Corruption,
     /// The last migration that the database holds.
     schema_version: u32,
     /// Whether the store was opened without a header, and has not been cleared since.
@@ -77,11 +80,13 @@ enum ReplayError {
 
 impl<A: StoredApp> StoredDatabase<A> {
     pub(in crate::app) fn new(app: Arc<A>, location: Location, open: OpenStore<A>) -> Self {
+        let node = Arc::default();
         Self {
             app,
             location,
             open,
-            node: Arc::default(),
+            corruption: Corruption::new(&node),
+            node,
             status: Arc::default(),
             store: None,
             weak_store: Arc::default(),
@@ -110,25 +115,30 @@ impl<A: StoredApp> StoredDatabase<A> {
 
     pub(in crate::app) fn reader(&self) -> Reader<ViewOf<A>> {
         let store = Arc::clone(&self.weak_store);
-        Reader::database(Arc::clone(&self.was_migrated), move || {
+        let corruption = self.corruption.clone();
+        let open = move || {
             let store = store.get().and_then(Weak::upgrade).ok_or_else(shutdown_status)?;
-            let message = |error| format!("cannot read the database: {error}");
-            let view = store.view().map_err(|error| Status::new(RaftError::EIO, message(error)))?;
+            let view = corruption.watch(store.view()).map_err(read_error)?;
             let interrupt = A::Store::start_read(&view);
             Ok((view, interrupt))
-        })
+        };
+        let end = |view: &_| A::Store::end_read(view).map_err(read_error);
+        Reader::database(Arc::clone(&self.was_migrated), open, end)
     }
 
     pub(super) fn maintenance(&self) -> impl Fn() -> io::Result<()> + use<A> {
         let store = Arc::clone(&self.weak_store);
         let fault = Arc::clone(&self.fault);
+        let corruption = self.corruption.clone();
         let report_problems = self.problem_reporter();
         move || {
             report_problems();
             if let Some(message) = fault.get() {
                 return Err(io::Error::other(message.clone()));
             }
-            store.get().and_then(Weak::upgrade).map_or(Ok(()), |store| store.maintain())
+            let result =
+                store.get().and_then(Weak::upgrade).map_or(Ok(()), |store| store.maintain());
+            result.or_else(|error| if corruption.record(&error) { Ok(()) } else { Err(error) })
         }
     }
 
@@ -157,9 +167,14 @@ impl<A: StoredApp> StoredDatabase<A> {
         self.store.as_ref().expect(OPENED_FIRST)
     }
 
-    /// Returns the schema version and the position, unless the database holds no entry.
+    /// Returns the schema version and the position, unless the database holds no entry, or is too
+    /// corrupt to show it.
     fn read_header(&self) -> Result<Option<(u32, Position)>, ApplyError> {
-        let Some(header) = self.store().header()? else { return Ok(None) };
+        let header = match self.store().header() {
+            Err(error) if self.corruption.record(&error) => None,
+            result => result?,
+        };
+        let Some(header) = header else { return Ok(None) };
         let (version, position) = parse_header(&header)?;
         if version > A::VERSION {
             return Err(ApplyError::new(format!(
@@ -220,7 +235,7 @@ impl<A: StoredApp> StoredDatabase<A> {
         );
         let result = match result {
             // The next entry causes another attempt.
-            Err(error) if can_retry(&error) => return Ok(()),
+            Err(error) if can_retry(&error) || self.corruption.record(&error) => return Ok(()),
             result => result?,
         };
         self.wake_at = result.as_ref().ok().copied().flatten();
@@ -283,6 +298,14 @@ impl<A: StoredApp> StoredDatabase<A> {
     }
 }
 
+fn read_error(error: io::Error) -> Status {
+    let message = match is_corruption(&error) {
+        true => corruption::describe(&error),
+        false => format!("cannot read the database: {error}"),
+    };
+    Status::new(RaftError::EIO, message)
+}
+
 /// Fails if an import has left a part of `input` unread. The store would then lack data.
 fn check_consumed(input: &mut dyn BufRead) -> io::Result<()> {
     if input.fill_buf()?.is_empty() {
@@ -342,15 +365,25 @@ impl<A: StoredApp> Database for StoredDatabase<A> {
             self.was_migrated.store(version > 0, Ordering::Relaxed);
             return Ok(position);
         }
-        self.needs_clear = true;
+        self.needs_clear = self.corruption().is_none();
         Ok(Position::NONE)
+    }
+
+    fn upgrade(&mut self, log: &slog::Logger) -> Result<(), ApplyError> {
+        let describe = |error| format!("the database of {:?}: {error}", self.location);
+        Ok(self.store().upgrade(log).map_err(describe)?)
+    }
+
+    fn corruption(&self) -> Option<String> {
+        self.corruption.description()
     }
 
     fn begin_round(&mut self) -> io::Result<Box<dyn RoundEvaluator + '_>> {
         self.clear_if_needed()?;
         let store = self.store.as_deref().expect(OPENED_FIRST);
-        let Self { app, status, on_time_backoff, pause_retry, .. } = self;
-        let round = StoredRound::begin(&**app, store, status, on_time_backoff, pause_retry)?;
+        let Self { app, status, corruption, on_time_backoff, pause_retry, .. } = self;
+        let round =
+            StoredRound::begin(&**app, store, status, corruption, on_time_backoff, pause_retry)?;
         Ok(Box::new(round))
     }
 
@@ -362,6 +395,10 @@ impl<A: StoredApp> Database for StoredDatabase<A> {
                     entries = &entries[..position];
                 }
                 ReplayError::Entry(_, error) | ReplayError::Transaction(error) => {
+                    if self.corruption.record(&error) {
+                        let reason = corruption::describe(&error);
+                        return Err(format!("cannot store its writes, because {reason}").into());
+                    }
                     let describe = |error| format!("cannot store its writes: {error}");
                     retry.wait_after(error).map_err(describe)?;
                 }
@@ -378,23 +415,27 @@ impl<A: StoredApp> Database for StoredDatabase<A> {
     fn sync(&mut self) -> PendingSync {
         let store = Arc::clone(self.store());
         let mut retry = self.full_disk_retry();
-        Box::new(move || Ok(retry.run(|| store.sync())?))
+        let corruption = self.corruption.of_current_data();
+        Box::new(move || match retry.run(|| store.sync()) {
+            Err(error) if corruption.record(&error) => {
+                Err(ApplyError::corruption(corruption::describe(&error)))
+            }
+            result => Ok(result?),
+        })
     }
 
     fn export(&mut self) -> SaveSnapshot {
         let view = self.clear_if_needed().and_then(|()| self.store().view());
-        let fault = Arc::clone(&self.fault);
+        let corruption = self.corruption.of_current_data();
         let report_problems = self.problem_reporter();
         SaveSnapshot::new(move |writer| {
             let result = view.and_then(|view| export::<A::Store>(&view, writer));
             // An operator may ask for the status as soon as a hash check has ended.
             report_problems();
-            if let Err(error) = &result
-                && error.kind() == io::ErrorKind::InvalidData
-            {
-                fault.get_or_init(|| error.to_string());
+            match result {
+                Err(error) if corruption.record(&error) => Err(corruption::describe(&error).into()),
+                result => Ok(result?),
             }
-            Ok(result?)
         })
     }
 
@@ -414,6 +455,7 @@ impl<A: StoredApp> Database for StoredDatabase<A> {
     ) -> Result<(), ApplyError> {
         self.full_disk_retry()
             .run(|| self.try_load(snapshot, context, protocol_version, position))?;
+        self.corruption.on_replaced();
         self.needs_clear = false;
         self.is_imported = false;
         self.schema_version = context.version;

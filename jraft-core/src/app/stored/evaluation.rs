@@ -11,8 +11,10 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use jraft_spi::storage::is_disk_full;
+use jraft_spi::{RaftError, Status};
 
 use super::backoff::{AbortBackoff, PauseRetry};
+use super::corruption::Corruption;
 use super::database::{DynStore, replay_entry};
 use super::sql::SqlCommand;
 use super::{Call, CallKind, Recording, StoredApp, TransactionOf};
@@ -21,7 +23,7 @@ use crate::command::wire::put_bytes;
 use crate::node::{AppPart, AppStatus};
 use crate::state_machine::{
     ApplyContext, ApplyError, Evaluation, EvaluationContext, GroupTime, RoundEvaluator,
-    SnapshotReader,
+    SnapshotReader, is_corruption,
 };
 
 /// The maximum length of the error of a command. A message can quote the command.
@@ -35,6 +37,7 @@ pub(super) struct StoredRound<'a, A: StoredApp> {
     store: &'a DynStore<A>,
     transaction: TransactionOf<A>,
     status: &'a AppStatus,
+    corruption: &'a Corruption,
     on_time_backoff: &'a mut AbortBackoff,
     pause_retry: &'a mut PauseRetry,
     reply_buffer: BytesMut,
@@ -65,12 +68,22 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         app: &'a A,
         store: &'a DynStore<A>,
         status: &'a AppStatus,
+        corruption: &'a Corruption,
         on_time_backoff: &'a mut AbortBackoff,
         pause_retry: &'a mut PauseRetry,
     ) -> io::Result<Self> {
-        let transaction = store.begin()?;
+        let transaction = corruption.watch(store.begin())?;
         let reply_buffer = BytesMut::new();
-        Ok(Self { app, store, transaction, status, on_time_backoff, pause_retry, reply_buffer })
+        Ok(Self {
+            app,
+            store,
+            transaction,
+            status,
+            corruption,
+            on_time_backoff,
+            pause_retry,
+            reply_buffer,
+        })
     }
 
     /// Runs `on_time` and, unless that aborts the transaction, `apply`.
@@ -109,8 +122,12 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         let call = Call { seed: !context.seed, ..command_call(context, writes) };
         let result = record::<A, _>(self.store, &self.transaction, &call, "on_time", || {
             self.app.on_time(&self.transaction, &context.entry)
-        })?;
-        self.on_time_backoff.record_call(context.entry.time, is_aborted(&result));
+        });
+        let result = self.corruption.watch(result);
+        // A bad page that only `on_time` needs must not fail every command.
+        let is_aborted = result.as_ref().map_or_else(is_corruption, is_aborted);
+        self.on_time_backoff.record_call(context.entry.time, is_aborted);
+        let result = result?;
         let result = match result {
             Ok(((), recording)) => {
                 add_recording(writes, &recording);
@@ -172,7 +189,7 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
 
 impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
     fn repeat(&mut self, _: &ApplyContext, writes: &Bytes) -> io::Result<()> {
-        replay_entry::<A>(self.store, &self.transaction, writes)
+        self.corruption.watch(replay_entry::<A>(self.store, &self.transaction, writes))
     }
 
     fn time_limit(&self, command: &[u8]) -> Option<Duration> {
@@ -182,7 +199,10 @@ impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
     fn command(&mut self, context: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation> {
         let mut writes = Vec::new();
         let backoff_before = *self.on_time_backoff;
-        let result = self.run_command(context, command, &mut writes)?;
+        let result = match self.run_command(context, command, &mut writes) {
+            Err(error) if self.corruption.record(&error) => return Ok(rejection(&error)),
+            result => result?,
+        };
         if !is_paused(&result) {
             self.pause_retry.record_in_time(command);
         } else if self.pause_retry.try_start(command, context.entry.time) {
@@ -193,19 +213,21 @@ impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
         }
         Ok(match result {
-            Ok(reply) => Evaluation { writes, reply, ends_round: false },
+            Ok(reply) => Evaluation { writes, reply, ..Evaluation::default() },
             Err(Failure { message, is_aborted, .. }) => {
                 let reply = encode_failure(truncated(&message));
-                Evaluation { writes, reply, ends_round: is_aborted }
+                Evaluation { writes, reply, ends_round: is_aborted, rejection: None }
             }
         })
     }
 
     fn time(&mut self, context: &EvaluationContext) -> io::Result<Evaluation> {
         let mut writes = Vec::new();
-        let result = self.on_time(context, &mut writes)?;
-        let ends_round = is_aborted(&result);
-        Ok(Evaluation { writes, reply: Bytes::new(), ends_round })
+        let ends_round = match self.on_time(context, &mut writes) {
+            Err(error) if is_corruption(&error) => true,
+            result => is_aborted(&result?),
+        };
+        Ok(Evaluation { writes, ends_round, ..Evaluation::default() })
     }
 
     fn migrate(
@@ -219,9 +241,21 @@ impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
                 let version = context.entry.version;
                 Ok(Err(format!("the leader's disk has no room for the migration to {version}")))
             }
+            Err(error) if self.corruption.record(&error) => Ok(Err(corruption_of_leader(&error))),
             result => result,
         }
     }
+}
+
+/// Rejects a command that has met a bad page. Unlike an error of the application, this is not
+/// stored as its reply, so a retry can succeed on another leader.
+fn rejection(error: &io::Error) -> Evaluation {
+    let status = Status::new(RaftError::EIO, corruption_of_leader(error));
+    Evaluation { rejection: Some(status), ..Evaluation::default() }
+}
+
+fn corruption_of_leader(error: &io::Error) -> String {
+    format!("the database of the leader is corrupt: {error}")
 }
 
 /// Describes the call that follows the recordings in `writes`.

@@ -2,6 +2,7 @@
 
 mod backoff;
 pub(super) mod backup;
+mod corruption;
 pub(super) mod database;
 mod evaluation;
 mod space;

@@ -80,6 +80,18 @@ pub trait Store: Send + Sync + 'static {
     where
         Self: Sized;
 
+    /// Converts files that an older release has written. Called once at the start of a member whose
+    /// store has a header, before any transaction. The default does nothing.
+    ///
+    /// The conversion must be atomic under a power loss. If it lacks space, keep the old files,
+    /// succeed, and say so in [`problems`](Self::problems).
+    ///
+    /// # Errors
+    /// Fails if the store can use neither the old files nor the new ones.
+    fn upgrade(&self, _log: &slog::Logger) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Starts a transaction.
     ///
     /// # Errors
@@ -211,7 +223,8 @@ pub trait Store: Send + Sync + 'static {
     /// default never fails.
     ///
     /// # Errors
-    /// Fails if the read has met corruption, even if the application has ignored that.
+    /// Fails if the read has met corruption, even if the application has ignored that. The next
+    /// [`maintain`](Self::maintain) must then report it too, which starts the repair.
     fn end_read(_view: &Self::View) -> io::Result<()>
     where
         Self: Sized,

@@ -113,13 +113,15 @@ impl Tracker {
         });
     }
 
-    /// Records that a snapshot has replaced entries, which may include commands in flight.
+    /// Records that a snapshot has replaced entries, which may include commands in flight. A state
+    /// machine that had halted now runs again.
     pub(crate) fn on_snapshot_loaded(&self) {
         self.update(|state| {
             for command in &mut state.commands {
                 command.mark_may_be_applied();
             }
             state.progress.snapshots_loaded += 1;
+            state.progress.error = None;
             state.has_progressed = true;
         });
     }

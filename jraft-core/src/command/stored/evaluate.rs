@@ -234,9 +234,10 @@ impl RoundBuilder<'_> {
     }
 
     fn verdict_of(&mut self, evaluation: Evaluation) -> Verdict {
-        let Evaluation { writes, reply, ends_round } = evaluation;
-        self.has_ended |= ends_round;
-        Verdict::Applied { reply, writes: writes.into() }
+        let Evaluation { writes, reply, ends_round, rejection } = evaluation;
+        self.has_ended |= ends_round || rejection.is_some();
+        rejection
+            .map_or_else(|| Verdict::Applied { reply, writes: writes.into() }, Verdict::Rejected)
     }
 
     /// Discards the round's changes, and returns its entries.

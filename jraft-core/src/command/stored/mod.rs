@@ -71,12 +71,23 @@ impl HostedMachine for StoredHost {
         StartMethod::Stored
     }
 
-    fn open(&mut self, group: &GroupId) -> Result<Option<Position>, ApplyError> {
+    fn open(
+        &mut self,
+        group: &GroupId,
+        log: &slog::Logger,
+    ) -> Result<Option<Position>, ApplyError> {
         self.origin = Position::new(group, &ConfigurationEntry::default());
         self.stored = self.database.open()?;
+        if self.stored != Position::NONE {
+            self.database.upgrade(log)?;
+        }
         // A killed process may have left transactions that are not durable.
         self.database.sync()()?;
         Ok(Some(self.stored))
+    }
+
+    fn corruption(&self) -> Option<String> {
+        self.database.corruption()
     }
 
     fn apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {

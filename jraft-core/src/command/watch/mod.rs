@@ -60,6 +60,11 @@ pub(crate) trait WatchedState: Clone + Send + Sync + 'static {
     /// Returns whether no command is applied while a read runs.
     fn reads_block_commands(&self) -> bool;
 
+    /// Returns the function that fails if what was read from a view must not be used.
+    fn end_read(&self) -> fn(&Self::View) -> Result<(), Status> {
+        |_| Ok(())
+    }
+
     /// Runs `f` on a worker thread, once the member has applied the entry at `index`.
     fn read_at<T: Send + 'static>(
         &self,
@@ -169,6 +174,7 @@ impl<S: WatchedState> Task<S> {
             clock: Arc::clone(&env.clock),
             index: node.applied(),
             cancelled: Arc::default(),
+            end_read: self.state.end_read(),
         };
         env.spawn_on_loop("watch batch", batch.run(self.state.clone(), on_start, on_end));
 
@@ -198,6 +204,7 @@ struct Batch<V> {
     index: LogIndex,
     /// Notified if the watch that is being checked ends meanwhile.
     cancelled: Arc<Notify>,
+    end_read: fn(&V) -> Result<(), Status>,
 }
 
 impl<V: 'static> Batch<V> {
@@ -229,7 +236,12 @@ impl<V: 'static> Batch<V> {
         while elapsed() < MAX_BATCH_TIME
             && let Some((id, mut condition)) = self.watches.start_check(self.index, &self.cancelled)
         {
-            let has_caller = match condition.check(view, self.index) {
+            let outcome = condition.check(view, self.index);
+            if let Err(status) = (self.end_read)(view) {
+                self.watches.end(id, Outcome::Failed(Rejection::Failed(status)));
+                break;
+            }
+            let has_caller = match outcome {
                 Some(outcome) => self.watches.end(id, outcome),
                 None => self.watches.end_check(id, condition),
             };

@@ -206,9 +206,11 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
             peer: peer.clone(),
             last_contact_ms: in_millis(*since_contact),
         },
-        LogEvent::Halted(halted) => RecordKind::StateMachineFailed {
-            reason: truncate_text(halted.reason.message().to_owned()),
-        },
+        LogEvent::Halted(halted) | LogEvent::HaltedUntilRepair(halted) => {
+            RecordKind::StateMachineFailed {
+                reason: truncate_text(halted.reason.message().to_owned()),
+            }
+        }
         LogEvent::NoLeader(_, code) => RecordKind::NoLeader { code: *code },
         // Unlike a `SlowCall`, this state machine call is still running, and blocks all applies.
         LogEvent::StuckCall(..) => RecordKind::StateMachineFailed { reason: event.describe() },

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use jraft_consensus::admission::Input;
 use jraft_consensus::effect::{Responder, SnapshotResponder};
-use jraft_spi::env::{BoxFuture, ready};
+use jraft_consensus::event::Event;
+use jraft_spi::env::{BoxFuture, SpawnTarget, ready};
 use jraft_spi::snapshot::SnapshotFiles;
 use jraft_spi::{ConfigurationEntry, LogIndex, RaftError, Status, Term};
 use tokio::sync::oneshot;
@@ -33,6 +34,21 @@ impl NodeImpl {
         let (sender, receiver) = oneshot::channel();
         self.fsm.push(FsmCommand::Capture(min_index, sender));
         Box::pin(async { receiver.await.map_err(|_| shutdown_status())? })
+    }
+
+    /// Reads the whole database, once a transfer could start. See `Effect::CheckDatabase`.
+    pub(in crate::node) fn check_database(self: &Arc<Self>, term: Term) {
+        let node = Arc::clone(self);
+        let check = async move {
+            let _slot = node.event_loop.limits.sends.acquire(/* peer */ None).await;
+            let result = node.capture(LogIndex(1)).await.and_then(|capture| {
+                let failure = |error| format!("the check of the database has failed: {error}");
+                let files = capture.save.hash(|_| Ok(()));
+                files.map(drop).map_err(|error| Status::new(RaftError::EIO, failure(error)))
+            });
+            node.inbox.send(Event::DatabaseChecked(term, result));
+        };
+        self.env.spawn.spawn("database check", &SpawnTarget::Pool, Box::pin(check));
     }
 
     pub(super) fn export_to_peer(&self, capture: Capture) -> Result<Arc<Export>, Status> {

@@ -10,7 +10,7 @@
 //! | belongs to another group or history | refuse to start |
 //! | holds entries that the group lost in a recovery | refuse to start |
 //! | is behind a full snapshot | load the snapshot |
-//! | is behind a checkpoint | keep the log, and wait for a snapshot from a leader |
+//! | is behind a checkpoint, or too corrupt to be opened | keep the log, and wait for a snapshot from a leader |
 //! | is ahead of a log that has lost data | resume as the entries arrive |
 //! | anything else | refuse to start |
 //!
@@ -52,8 +52,10 @@ pub(crate) async fn open_machine(
     newest: Option<Arc<dyn SnapshotFiles>>,
 ) -> Result<OpenedMachine, StorageError> {
     let (sender, receiver) = oneshot::channel();
+    let log = env.log.clone();
     let task = async move {
-        let result = catch_unwind(AssertUnwindSafe(|| open_blocking(&group, machine, newest)));
+        let result =
+            catch_unwind(AssertUnwindSafe(|| open_blocking(&group, machine, newest, &log)));
         let on_panic = |panic: Box<_>| Err(ApplyError::from_panic("open", &*panic));
         drop(sender.send(result.unwrap_or_else(on_panic)));
     };
@@ -66,8 +68,9 @@ fn open_blocking(
     group: &GroupId,
     mut machine: Box<dyn HostedMachine>,
     newest: Option<Arc<dyn SnapshotFiles>>,
+    log: &slog::Logger,
 ) -> Result<OpenedMachine, ApplyError> {
-    let position = machine.open(group)?;
+    let position = machine.open(group, log)?;
     let read_position =
         |files| Position::from_bytes(&SnapshotReader::new(files).read(CHECKPOINT_FILE)?);
     let checkpoint_files = newest.filter(|files| files.table().is_checkpoint());
@@ -94,11 +97,14 @@ impl OpenedMachine {
             return refuse("a `StoredApp` needs the option `sync`, which is off");
         }
 
-        let state = match compare(id, position, self.checkpoint, stored, meta) {
-            Ok(state) => state,
-            Err(text) => return refuse(&format!("{text}. Nothing was deleted. {GUIDE}")),
+        let corruption = self.machine.corruption().filter(|_| position == Position::NONE);
+        let state = match (compare(id, position, self.checkpoint, stored, meta), corruption) {
+            (Ok(DatabaseState::BehindSnapshot), _) => DatabaseState::BehindSnapshot,
+            (Ok(_), Some(description)) => DatabaseState::Corrupt(description),
+            (Ok(state), None) => state,
+            (Err(text), _) => return refuse(&format!("{text}. Nothing was deleted. {GUIDE}")),
         };
-        if let DatabaseState::Lost(description) = &state {
+        if let DatabaseState::Lost(description) | DatabaseState::Corrupt(description) = &state {
             stored.check_repairable(id, description)?;
         }
         let has_checkpoint = self.checkpoint.is_some();

@@ -69,8 +69,11 @@ impl FsmWorker {
         let inbox = Arc::clone(&self.inbox);
         SaveSnapshot::new(move |writer| {
             sim_point!("before database sync");
-            if let Err(status) = run_sync(sync) {
-                inbox.send(Event::Failed(status.clone()));
+            if let Err(error) = run_sync(sync) {
+                let status = sync_failure(&error);
+                if !error.is_corruption() {
+                    inbox.send(Event::Failed(status.clone()));
+                }
                 return Err(ApplyError::new(status.message().to_owned()));
             }
             sim_point!("after database sync");
@@ -78,10 +81,10 @@ impl FsmWorker {
         })
     }
 
-    /// Persists the database on this worker. An error must stop the node.
-    pub(super) fn sync_now(&mut self) -> Result<(), Status> {
+    /// Persists the database on this worker. An error other than corruption must stop the node.
+    pub(super) fn sync_now(&mut self) -> Result<(), ApplyError> {
         let sync = |machine: &mut dyn HostedMachine| machine.sync().map_or(Ok(()), |sync| sync());
-        self.try_call(SYNC_METHOD, sync).map_err(|error| sync_failure(&error))
+        self.try_call(SYNC_METHOD, sync)
     }
 
     fn prepare_sync(&mut self) -> Option<PendingSync> {
@@ -92,15 +95,14 @@ impl FsmWorker {
     }
 }
 
-fn run_sync(sync: PendingSync) -> Result<(), Status> {
+fn run_sync(sync: PendingSync) -> Result<(), ApplyError> {
     catch_unwind(AssertUnwindSafe(sync))
         .unwrap_or_else(|panic| Err(ApplyError::from_panic(SYNC_METHOD, &*panic)))
-        .map_err(|error| sync_failure(&error))
 }
 
 /// Returns the error that stops the node after a failed sync. A retry is not safe: a second fsync
 /// may succeed although pages were lost.
-fn sync_failure(error: &ApplyError) -> Status {
+pub(super) fn sync_failure(error: &ApplyError) -> Status {
     let text = format!("the state machine failed to persist its database: {error}");
     Status::new(RaftError::ESTATEMACHINE, text)
 }

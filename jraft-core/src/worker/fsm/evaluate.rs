@@ -9,7 +9,7 @@ use jraft_consensus::health::FsmMethod;
 use jraft_spi::{RaftError, Status, sim_point};
 
 use super::{FsmWorker, watched_call};
-use crate::state_machine::can_retry;
+use crate::state_machine::{can_retry, is_corruption};
 use crate::sync::panic_text;
 
 impl FsmWorker {
@@ -34,7 +34,7 @@ impl FsmWorker {
             watched_call(&*self.host, FsmMethod::BeginRound, || self.machine.evaluate(round));
         let cause = match result {
             Ok(Ok(payloads)) => return Ok(payloads),
-            Ok(Err(error)) if can_retry(&error) => {
+            Ok(Err(error)) if can_retry(&error) || is_corruption(&error) => {
                 return Err(Status::new(RaftError::EBUSY, error.to_string()));
             }
             Ok(Err(error)) => error.to_string(),

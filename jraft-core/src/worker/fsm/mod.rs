@@ -6,7 +6,8 @@
 //!
 //! If applying an entry fails or panics, the state machine halts until the node restarts, and the
 //! worker drops all later entries. The node keeps replicating and voting, since the quorum may need
-//! it, but rejects reads and saves no snapshots. A halted leader transfers leadership.
+//! it, but rejects reads and saves no snapshots. A halted leader transfers leadership. If the
+//! database is corrupt, the halt also ends with a snapshot from the leader.
 //!
 //! An *orphan* is a task that was still uncommitted when this node stepped down as leader. The
 //! worker keeps it until later entries determine its outcome, or until it times out.
@@ -298,8 +299,10 @@ impl FsmWorker {
         self.inbox.send(Event::Halted(halted));
         // A database may have failed because of an fsync. Only a restart repairs that, and a halted
         // node saves no checkpoint that would notice it.
-        if let Err(status) = self.sync_now() {
-            self.fail(status);
+        if let Err(error) = self.sync_now()
+            && !error.is_corruption()
+        {
+            self.fail(database::sync_failure(&error));
         }
     }
 

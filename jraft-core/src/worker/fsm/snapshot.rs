@@ -11,9 +11,11 @@ use std::sync::Arc;
 use jraft_consensus::effect::SnapshotEvent;
 use jraft_consensus::event::Event;
 use jraft_consensus::ids::JobId;
+use jraft_spi::message::StartMethod;
 use jraft_spi::snapshot::SnapshotFiles;
 use jraft_spi::{ConfigurationEntry, LogId, RaftError, Status, sim_point};
 
+use super::database::sync_failure;
 use super::{FsmWorker, replaced_by_snapshot_status};
 use crate::state_machine::log_file::{LOG_FILE, LogFile};
 use crate::state_machine::{ApplyError, Position, SnapshotReader};
@@ -59,9 +61,8 @@ impl FsmWorker {
     /// Replaces the state with the latest snapshot. The entries that follow the snapshot are
     /// applied afterwards, because they are behind this command in the worker's queue.
     ///
-    /// A state machine that has halted (stopped applying after an error) does not load the
-    /// snapshot, because that would hide the error from the operator. The installation still
-    /// succeeds, so that the node keeps replicating and counts toward the quorum.
+    /// If the state machine does not [accept](Self::accepts_snapshot) the snapshot, the installation
+    /// still succeeds, so that the node keeps replicating and counts toward the quorum.
     pub(super) fn load_snapshot(&mut self, job_id: JobId) {
         let snapshot = self
             .snapshots
@@ -71,7 +72,7 @@ impl FsmWorker {
         if self.error.is_some() {
             return;
         }
-        if self.halted.is_some() {
+        if !self.accepts_snapshot() {
             self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
             return;
         }
@@ -91,9 +92,9 @@ impl FsmWorker {
         }
         // An imported database has no files from which a restart could load it again.
         if std::mem::take(&mut self.is_database_discarded)
-            && let Err(status) = self.sync_now()
+            && let Err(error) = self.sync_now()
         {
-            self.fail(status);
+            self.fail(sync_failure(&error));
             self.resolve_orphans_and_applied_callbacks();
             return;
         }
@@ -102,9 +103,19 @@ impl FsmWorker {
         self.abandon_orphans(&replaced_by_snapshot_status(), |id| id.index <= last.id.index);
         self.replay_until = Position::NONE;
         self.continue_after(last);
+        if self.machine.start_method() == StartMethod::Stored {
+            self.halted = None;
+            self.inbox.send(Event::DatabaseReplaced);
+        }
         sim_point!("after snapshot load");
         self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
         self.resolve_orphans_and_applied_callbacks();
+    }
+
+    /// Returns whether a snapshot may replace the state. After a halt, that would hide the error
+    /// from the operator, unless the database is corrupt.
+    pub(super) fn accepts_snapshot(&self) -> bool {
+        self.halted.is_none() || self.machine.corruption().is_some()
     }
 
     fn replace_state(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {

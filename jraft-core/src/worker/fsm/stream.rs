@@ -43,8 +43,8 @@ impl FsmWorker {
         drop(result.send(self.import_or_halt(&last, &mut input)));
     }
 
-    /// Fails only if a later transfer may succeed. A halted state machine skips the data, so that
-    /// its node keeps replicating. After its restart, it is repaired like any stale database.
+    /// Fails only if a later transfer may succeed. A halted state machine usually skips the data, so
+    /// that its node keeps replicating. After its restart, it is repaired like any stale database.
     fn import_or_halt(
         &mut self,
         last: &ConfigurationEntry,
@@ -53,7 +53,7 @@ impl FsmWorker {
         if let Some(error) = &self.error {
             return Err(error.clone());
         }
-        if self.halted.is_none()
+        if self.accepts_snapshot()
             && let Err(error) = self.import(last, input)
         {
             if input.is_broken() || can_retry(&error) {

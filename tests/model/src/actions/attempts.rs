@@ -52,6 +52,7 @@ impl State {
             Kind::ResetPeers => {
                 actions.extend(self.sets_of_members().map(|voters| ResetPeers { member, voters }));
             }
+            Kind::FindCorruption => actions.push(FindCorruption { member }),
             Kind::DiscardDatabase => {
                 let is_committed = |(from, last): &(LeadershipId, Index)| {
                     *last <= self.leadership(*from).committed

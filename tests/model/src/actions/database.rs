@@ -6,8 +6,20 @@ use crate::log::{Address, Index};
 use crate::state::{LeadershipId, State};
 
 impl State {
+    /// A member finds a bad page in its database. Models `on_database_corrupt`.
+    pub(super) fn find_corruption(&self, member: Address) -> Option<Self> {
+        require(!self.members[member].disk.lacks_database)?;
+
+        let mut next = self.clone();
+        next.members[member].is_corrupt = true;
+        Some(next)
+    }
+
     /// A member discards its database for a leader's snapshot that ends at `last`. Models
     /// `on_ready_to_import`.
+    ///
+    /// A corrupt member also needs the leader's offer. The model omits that, because the leader can
+    /// become corrupt while its offer is in flight.
     pub(super) fn discard_database(
         &self,
         member: Address,
@@ -18,10 +30,11 @@ impl State {
         let own = &self.members[member];
         let lacks_entry = own.disk.log.term_at(last) != sender.log.term_at(last);
         require(own.committed < last && last <= sender.committed)?;
-        require(lacks_entry || own.disk.lacks_database)?;
+        require(lacks_entry || own.disk.lacks_database || own.is_corrupt)?;
 
         let mut next = self.heartbeat(member, from)?;
         next.members[member].disk.lacks_database = true;
+        next.members[member].is_corrupt = false;
         next.members[member].import = Some((from, last));
         Some(next)
     }

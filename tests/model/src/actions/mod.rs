@@ -94,6 +94,7 @@ actions! {
     ResetPeers => reset_peers(voters: Addresses),
 
     // database.rs
+    FindCorruption => find_corruption(),
     DiscardDatabase => discard_database(from: LeadershipId, last: Index),
     FinishImport => finish_import(),
 

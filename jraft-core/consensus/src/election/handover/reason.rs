@@ -22,6 +22,8 @@ pub enum HandoverReason {
     StuckCall,
     #[error("its database fails to run commands")]
     CannotEvaluate,
+    #[error("its database is corrupt")]
+    CorruptDatabase,
     #[error("it cannot save the snapshot that another member needs")]
     SaveStalled,
     #[error("its log exceeds its share of the data directory")]
@@ -37,12 +39,13 @@ pub enum HandoverReason {
 }
 
 impl HandoverReason {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Halted,
         Self::EntriesLost,
         Self::DatabaseStalled,
         Self::StuckCall,
         Self::CannotEvaluate,
+        Self::CorruptDatabase,
         Self::SaveStalled,
         Self::OverShare,
         Self::LowSpace,
@@ -54,9 +57,11 @@ impl HandoverReason {
     /// Returns the cause that both members record for the leader change.
     pub(crate) const fn cause(self) -> Cause {
         match self {
-            Self::Halted | Self::StuckCall | Self::CannotEvaluate | Self::SaveStalled => {
-                Cause::StateMachineFailed
-            }
+            Self::Halted
+            | Self::StuckCall
+            | Self::CannotEvaluate
+            | Self::CorruptDatabase
+            | Self::SaveStalled => Cause::StateMachineFailed,
             Self::EntriesLost | Self::DatabaseStalled => Cause::NoProgress,
             Self::OverShare | Self::LowSpace => Cause::DiskFull,
             Self::PoorlyConnected => Cause::PoorlyConnected,
@@ -108,6 +113,7 @@ impl NodeState {
             }
             HandoverReason::StuckCall => self.health.fsm.requires_handover(),
             HandoverReason::CannotEvaluate => leadership.handover.cannot_evaluate,
+            HandoverReason::CorruptDatabase => self.data.corruption.is_some(),
             HandoverReason::SaveStalled => self.is_repair_blocked_by_save(now),
             HandoverReason::OverShare => self.is_over_share_for_long(now),
             HandoverReason::LowSpace => self.is_filling_own_disk(now),
@@ -142,6 +148,9 @@ impl NodeState {
             | HandoverReason::CannotEvaluate
             | HandoverReason::SaveStalled
             | HandoverReason::OverShare => true,
+            HandoverReason::CorruptDatabase => {
+                voter.is_ready && !self.leadership.required().reports.is_corrupt(peer)
+            }
             HandoverReason::LowSpace => !self.is_low_on_space(peer),
             // This problem shows only in a leader, so the voters are tried in turn.
             HandoverReason::EntriesLost => {

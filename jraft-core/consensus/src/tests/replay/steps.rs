@@ -50,6 +50,12 @@ impl Replay<'_> {
                 self.take(action);
                 self.run_and_compare(member, |state, step| state.renew_incarnation(step));
             }
+            Action::FindCorruption { .. } => {
+                self.take(action);
+                self.run_and_compare(member, |state, step| {
+                    state.on_database_corrupt("a bad page".to_owned(), step);
+                });
+            }
             Action::FinishImport { .. } => self.finish_import(member),
             fault => self.restart_after(fault),
         }
@@ -145,7 +151,9 @@ impl Replay<'_> {
         self.run(member, |state, step| {
             // At all other times, a node must neither save snapshots nor wait for one.
             state.snapshots.supported = true;
+            state.set_repair_offered(true);
             state.on_install_snapshot(request, reply_to().0, step.now, step);
+            state.set_repair_offered(state.snapshots.is_installing());
             state.snapshots.supported = false;
         });
         if self.has_recognized_leader(member) {

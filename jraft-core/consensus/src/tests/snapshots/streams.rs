@@ -49,3 +49,24 @@ fn follower_has_no_database_from_import_until_install_succeeds() {
     node.install(5);
     assert!(node.state.snapshots.is_installing());
 }
+
+#[test]
+fn corrupt_database_is_discarded_only_during_offer() {
+    for is_offered in [false, true] {
+        let mut node = follower();
+        node.step(|state, step| state.on_database_corrupt("page 7".to_owned(), step));
+        node.state.set_repair_offered(true);
+        let (effects, _) = node.install(if is_offered { 5 } else { 9 });
+        let keeps_it_if_there_is_room = |effect: &Effect| {
+            matches!(
+                effect,
+                Effect::Snapshot(_, SnapshotWork::Fetch { has_own_database: true, .. })
+            )
+        };
+        assert!(effects.iter().any(keeps_it_if_there_is_room), "{effects:?}");
+
+        node.state.set_repair_offered(is_offered);
+        let effects = node.on_event(JOB, SnapshotEvent::ReadyToImport);
+        assert_eq!(matches!(effects[..], [Effect::ImportDatabase(JOB)]), is_offered);
+    }
+}

@@ -7,10 +7,12 @@ mod checks;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 
 use jraft_core::GroupTime;
 use jraft_core::store::CallKind;
+use jraft_sqlite_vfs::check_pages_of;
 use parking_lot::Mutex;
 use rusqlite::config::DbConfig;
 use rusqlite::hooks::Action;
@@ -20,6 +22,8 @@ use super::connection::{BUSY_TIMEOUT, pragma};
 use super::errors::{is_stale_virtual_table, sql_error};
 use super::extensions::{self, Extensions};
 use super::functions::{Inputs, mix};
+use super::header_table::{self, Field};
+use super::limits::ValueLimit;
 use super::retained::Retained;
 use super::rules::{Rules, internal};
 use super::schema::Schema;
@@ -49,20 +53,6 @@ const SET_CHANGES: &str = "
     INSERT INTO main.jraft_probe(id) SELECT 1 FROM n WHERE true
     ON CONFLICT DO UPDATE SET parent = NULL";
 
-/// `jraft_sequence` leaves the table `sqlite_sequence`, so that every member has that table.
-/// Row 1 of `jraft_header` has the version of SQLite that has built the indexes. Row 2 is reserved
-/// for the version of these tables.
-const INTERNAL_TABLES: &str = "
-    BEGIN;
-    CREATE TABLE jraft_sequence(id INTEGER PRIMARY KEY AUTOINCREMENT);
-    DROP TABLE jraft_sequence;
-    CREATE TABLE jraft_header(id INTEGER PRIMARY KEY, value BLOB);
-    CREATE TABLE jraft_probe(
-        id INTEGER PRIMARY KEY, parent REFERENCES jraft_probe DEFERRABLE INITIALLY DEFERRED);
-    INSERT INTO jraft_probe(id) VALUES(1), (2);
-    INSERT INTO jraft_header VALUES(1, sqlite_version());
-    COMMIT;";
-
 #[derive(Debug)]
 pub(super) struct Writer {
     pub(super) db: Connection,
@@ -70,6 +60,9 @@ pub(super) struct Writer {
     pub(super) inputs: Arc<Mutex<Inputs>>,
     pub(super) retained: RefCell<Retained>,
     pub(super) extensions: Extensions,
+    pub(super) value_limit: Arc<ValueLimit>,
+    /// The limit that this connection has last committed.
+    stored_value_limit: Cell<Option<u32>>,
     changed_rows: Arc<Mutex<ChangedRows>>,
     deadline: Arc<Mutex<Option<Deadline>>>,
     state: Cell<State>,
@@ -123,9 +116,8 @@ pub(super) struct Outcome {
 }
 
 impl Writer {
-    pub(super) fn new(mut db: Connection) -> Result<Self> {
+    pub(super) fn new(mut db: Connection, value_limit: Arc<ValueLimit>) -> Result<Self> {
         db.execute_batch(SETTINGS)?;
-        create_internal_tables(&db)?;
         db.busy_timeout(BUSY_TIMEOUT)?;
         // The plan decides the order of rows, so it must not depend on what was bound before.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
@@ -139,7 +131,7 @@ impl Writer {
         let extensions = Extensions::of(&db)?;
         extensions.disable_nondeterministic(&db)?;
         parameters::install_check(&db)?;
-        let inputs = Inputs::install(&db)?;
+        let inputs = Inputs::install(&db, &value_limit)?;
         let rules = Rules::install(&mut db)?;
         let changed_rows = Arc::new(Mutex::new(ChangedRows::default()));
         let for_hook = Arc::clone(&changed_rows);
@@ -153,6 +145,8 @@ impl Writer {
         db.progress_handler(DEADLINE_CHECK_INTERVAL, Some(must_interrupt))?;
 
         Ok(Self {
+            stored_value_limit: Cell::new(None),
+            value_limit,
             db,
             rules,
             inputs,
@@ -177,6 +171,7 @@ impl Writer {
         if kind != CallKind::Command {
             self.has_changed_settings.set(true);
         }
+        self.value_limit.apply(&self.db);
         self.reload_if_needed()?;
         self.begin()?;
         self.inputs.lock().start_call(time, seed);
@@ -304,7 +299,7 @@ impl Writer {
         {
             return sql_error(format!("{}: {error}", schema.describe_stale_virtual_table()));
         }
-        self.rules.explain(error)
+        self.rules.explain(self.value_limit.explain(error))
     }
 
     /// Ends the write that has just returned `result`. Returns its outcome, or `None` if it has
@@ -335,9 +330,19 @@ impl Writer {
     pub(super) fn commit(&self, header: &[u8]) -> Result<()> {
         self.begin()?;
         self.retained.borrow_mut().mark_other_changes();
-        let put = internal("REPLACE INTO jraft_header VALUES(0, ?1)");
-        self.unrestricted(|db| db.prepare_cached(&put)?.execute([header]))?;
-        self.control("COMMIT")
+        self.unrestricted(|db| header_table::put(db, Field::Header, header))?;
+        let value_limit = self.value_limit.bytes();
+        if self.stored_value_limit.get() != Some(value_limit) {
+            self.unrestricted(|db| header_table::put(db, Field::ValueLimit, value_limit))?;
+        }
+        self.control("COMMIT")?;
+        self.stored_value_limit.set(Some(value_limit));
+        Ok(())
+    }
+
+    /// Returns `result`, unless a statement of this connection has met a bad page.
+    pub(super) fn unless_bad_page<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        check_pages_of(&self.db).and(result)
     }
 
     /// Makes everything fail until the next [`reset`](Self::reset).
@@ -477,14 +482,6 @@ impl ChangedRows {
         self.has_statistics |= table == "sqlite_stat1";
         self.deleted_count += u64::from(action == Action::SQLITE_DELETE);
     }
-}
-
-pub(super) fn has_internal_tables(db: &Connection) -> Result<bool> {
-    dump::has_table(db, "jraft_header")
-}
-
-pub(super) fn create_internal_tables(db: &Connection) -> Result<()> {
-    if has_internal_tables(db)? { Ok(()) } else { db.execute_batch(INTERNAL_TABLES) }
 }
 
 /// Reads the clock only if there is a deadline.

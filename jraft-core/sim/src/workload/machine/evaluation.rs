@@ -227,6 +227,7 @@ impl RoundEvaluator for SimRound<'_> {
                 writes: self.write(context, change, &evaluation.writes),
                 reply: encode_reply(self.group, bytes, number, output, Some(evaluation.reply)),
                 ends_round: ends_round || evaluation.ends_round,
+                rejection: evaluation.rejection,
             });
         }
 
@@ -234,7 +235,7 @@ impl RoundEvaluator for SimRound<'_> {
         let padding = if self.app.is_some() { &[][..] } else { rest };
         let (writes, output) = self.own_command(context, command, padding);
         let reply = encode_reply(self.group, bytes, number, output, /* app_reply */ None);
-        Ok(Evaluation { writes, reply, ends_round })
+        Ok(Evaluation { writes, reply, ends_round, rejection: None })
     }
 
     fn time(&mut self, context: &EvaluationContext) -> io::Result<Evaluation> {

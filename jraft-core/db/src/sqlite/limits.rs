@@ -1,0 +1,72 @@
+//! The limits that keep one statement from exhausting the memory or the stack of a member.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use rusqlite::limits::Limit;
+use rusqlite::{Connection, Error, ErrorCode, Result, ffi};
+
+/// Twice the largest log entry that the default options allow.
+const MIN_VALUE_LIMIT_BYTES: u32 = 64 << 20;
+/// SQLite's own limit.
+const MAX_VALUE_LIMIT_BYTES: u32 = 1_000_000_000;
+
+/// The maximum size of a value, and of a row. It is at least twice that of every row that was
+/// imported or fits into a log entry, and never falls.
+///
+/// A replay has this limit too, because some versions of SQLite let `printf` return null instead of
+/// failing. If the leader had a higher one, the member raises its own, and repeats the replay.
+#[derive(Debug)]
+pub(super) struct ValueLimit(AtomicU32);
+
+impl ValueLimit {
+    pub(super) fn bytes(&self) -> u32 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the limit has changed.
+    pub(super) fn raise_to(&self, bytes: u64) -> bool {
+        let bytes = bytes.min(MAX_VALUE_LIMIT_BYTES.into()) as u32;
+        bytes > self.bytes() && self.0.fetch_max(bytes, Ordering::Relaxed) < bytes
+    }
+
+    /// Raises the limit so that a row of this size can be read, sorted and updated. Returns whether
+    /// the limit has changed.
+    pub(super) fn make_room_for(&self, row_bytes: u64) -> bool {
+        self.raise_to(row_bytes.saturating_mul(2))
+    }
+
+    pub(super) fn apply(&self, db: &Connection) {
+        set_value_limit(db, self.bytes());
+    }
+
+    /// Adds the limit to an error about it.
+    pub(super) fn explain(&self, error: Error) -> Error {
+        if is_too_big(&error) { self.error() } else { error }
+    }
+
+    pub(super) fn error(&self) -> Error {
+        let bytes = self.bytes();
+        let message = format!("string or blob too big: a value or a row may have {bytes} bytes");
+        Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_TOOBIG), Some(message))
+    }
+}
+
+impl Default for ValueLimit {
+    fn default() -> Self {
+        Self(AtomicU32::new(MIN_VALUE_LIMIT_BYTES))
+    }
+}
+
+/// Lets `db` read and write everything, as an export must.
+pub(super) fn lift_value_limit(db: &Connection) {
+    set_value_limit(db, MAX_VALUE_LIMIT_BYTES);
+}
+
+fn set_value_limit(db: &Connection, bytes: u32) {
+    let result: Result<_> = db.set_limit(Limit::SQLITE_LIMIT_LENGTH, bytes.cast_signed());
+    result.expect("the limit must be positive");
+}
+
+pub(super) fn is_too_big(error: &Error) -> bool {
+    error.sqlite_error_code() == Some(ErrorCode::TooBig)
+}
