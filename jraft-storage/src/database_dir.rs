@@ -102,8 +102,12 @@ impl DatabaseDir {
 
     /// Returns the groups that are marked as destroyed.
     pub fn destroyed_groups(&self) -> io::Result<Vec<GroupId>> {
-        let marks = list(&self.0.join("destroyed"))?;
-        Ok(marks.iter().filter_map(|mark| mark.file_name()?.to_str()?.parse().ok()).collect())
+        list_groups(&self.0.join("destroyed"))
+    }
+
+    /// Returns the groups that have a directory.
+    pub fn groups(&self) -> io::Result<Vec<GroupId>> {
+        list_groups(&self.0.join("groups"))
     }
 
     /// Durably removes the mark of a destroyed group.
@@ -217,6 +221,10 @@ fn sync(dir: &File) -> io::Result<()> {
 
 fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
     ignore_missing(fs::read_dir(dir).and_then(|dir| dir.map(|entry| Ok(entry?.path())).collect()))
+}
+
+fn list_groups(dir: &Path) -> io::Result<Vec<GroupId>> {
+    Ok(list(dir)?.iter().filter_map(|path| path.file_name()?.to_str()?.parse().ok()).collect())
 }
 
 fn remove(path: &Path) -> io::Result<()> {

@@ -40,7 +40,7 @@ pub fn open_stopped(
         return jraft_core::internal::StoppedDatabase::open::<sqlite::Sqlite>(location);
     }
     #[cfg(feature = "rows")]
-    if location.has_file(rows::FILE) {
+    if rows::has_files(location) {
         return jraft_core::internal::StoppedDatabase::open::<rows::Rows>(location);
     }
     Err(std::io::Error::other(format!(

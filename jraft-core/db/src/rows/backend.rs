@@ -10,10 +10,11 @@
 
 use std::fs::File;
 use std::ops::Range;
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use std::{io, iter, thread};
+use std::{fmt, io, iter, thread};
 
 use jraft_core::internal::is_disk_full;
 use jraft_core::storage::DiskFile;
@@ -21,6 +22,7 @@ use jraft_core::store::is_transient_error;
 use parking_lot::{Mutex, RwLock};
 use redb::BackendError;
 
+use super::bad_page;
 use super::fsync::FsyncWorker;
 
 const PAGE_BYTES: usize = 4096;
@@ -63,24 +65,7 @@ impl Backend {
 
     fn read_header(&self) -> io::Result<Vec<u8>> {
         let pending_header = self.pending_header.lock().clone();
-        if let Some(header) = pending_header {
-            return Ok(header);
-        }
-        let mut header = vec![0; HEADER_BYTES + CHECKSUM_BYTES];
-        self.access.unless_closed(|| self.file.read_exact_at(page_position(0), &mut header))?;
-        let stored = header.split_off(HEADER_BYTES);
-        verify(0, &header, &stored)?;
-        Ok(header)
-    }
-
-    /// Reads pages of one segment.
-    fn read_pages(&self, offset: u64, pages: &mut [u8]) -> io::Result<()> {
-        let mut stored = vec![0; pages.len() / PAGE_BYTES * CHECKSUM_BYTES];
-        self.access.unless_closed(|| {
-            self.file.read_exact_at(page_position(offset), pages)?;
-            self.file.read_exact_at(checksum_position(offset), &mut stored)
-        })?;
-        verify(offset, pages, &stored)
+        pending_header.map_or_else(|| self.access.read_header(&self.file), Ok)
     }
 
     /// Writes pages of one segment.
@@ -113,10 +98,7 @@ impl redb::StorageBackend for Backend {
             out.copy_from_slice(&self.read_header()?[..out.len()]);
             return Ok(());
         }
-        for part in split_at_segments(offset, out.len()) {
-            self.read_pages(offset + part.start as u64, &mut out[part])?;
-        }
-        Ok(())
+        Ok(self.access.read_pages(&self.file, offset, out).map_err(bad_page::raise)?)
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
@@ -188,19 +170,17 @@ fn checksums(offset: u64, pages: &[u8]) -> Vec<u8> {
     checksums
 }
 
-fn verify(offset: u64, pages: &[u8], stored: &[u8]) -> io::Result<()> {
-    if checksums(offset, pages) == stored {
-        return Ok(());
-    }
-    let position = page_position(offset);
-    let message = format!("the database is corrupt: the page at {position} has a wrong checksum");
-    Err(io::Error::new(io::ErrorKind::InvalidData, message))
-}
-
-/// Controls the access to a file. redb fails permanently after any error, even for reads, so a
+/// Controls the access to a file. redb fails permanently after any error of its backend, so a
 /// write to a full disk waits for space instead, and a transient error is retried.
 #[derive(Debug, Default)]
 pub(super) struct FileAccess {
+    /// Names the file in errors.
+    path: PathBuf,
+    /// Describes the first corruption that was found in the file.
+    corruption: OnceLock<String>,
+    /// Set if corruption keeps redb from writing. All writes are then refused, because closing the
+    /// file would commit whatever state redb was left in.
+    pub(super) is_read_only: AtomicBool,
     /// Unset while the database is being opened or closed, when a call must not wait.
     pub(super) is_running: AtomicBool,
     is_disk_full: AtomicBool,
@@ -215,6 +195,75 @@ pub(super) struct FileAccess {
 }
 
 impl FileAccess {
+    pub(super) fn new(path: PathBuf) -> Arc<Self> {
+        Arc::new(Self { path, ..Self::default() })
+    }
+
+    pub(super) fn is_corrupt(&self) -> bool {
+        self.corruption.get().is_some()
+    }
+
+    /// Fails with the first corruption that was found, if any.
+    pub(super) fn check_intact(&self) -> io::Result<()> {
+        match self.corruption.get() {
+            Some(message) => Err(io::Error::new(io::ErrorKind::InvalidData, message.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// Marks the file as corrupt, and returns the error that says so.
+    pub(super) fn report_corruption(&self, finding: impl fmt::Display) -> io::Error {
+        let message = format!("the file {} is corrupt: {finding}", self.path.display());
+        self.corruption.get_or_init(|| message.clone());
+        io::Error::new(io::ErrorKind::InvalidData, message)
+    }
+
+    /// Reads the header of redb as of the last sync.
+    pub(super) fn read_header(&self, file: &File) -> io::Result<Vec<u8>> {
+        let mut header = vec![0; HEADER_BYTES + CHECKSUM_BYTES];
+        self.read(file, page_position(0), &mut header)?;
+        let stored = header.split_off(HEADER_BYTES);
+        self.verify(0, &header, &stored)?;
+        Ok(header)
+    }
+
+    pub(super) fn read_pages(&self, file: &File, start: u64, out: &mut [u8]) -> io::Result<()> {
+        for part in split_at_segments(start, out.len()) {
+            let offset = start + part.start as u64;
+            let pages = &mut out[part];
+            let mut stored = vec![0; pages.len() / PAGE_BYTES * CHECKSUM_BYTES];
+            self.read(file, page_position(offset), pages)?;
+            self.read(file, checksum_position(offset), &mut stored)?;
+            self.verify(offset, pages, &stored)?;
+        }
+        Ok(())
+    }
+
+    /// Reads bytes that must exist. If the disk cannot return them, they are corrupt.
+    fn read(&self, file: &File, position: u64, out: &mut [u8]) -> io::Result<()> {
+        self.unless_closed(|| {
+            file.read_exact_at(position, out).map_err(|error| match error.kind() {
+                _ if is_transient_error(&error) => error,
+                io::ErrorKind::UnexpectedEof => {
+                    let end = position + out.len() as u64;
+                    self.report_corruption(format_args!("it ends before byte {end}"))
+                }
+                _ => self.report_corruption(format_args!("cannot read byte {position}: {error}")),
+            })
+        })
+    }
+
+    fn verify(&self, offset: u64, pages: &[u8], stored: &[u8]) -> io::Result<()> {
+        let computed = checksums(offset, pages);
+        let Some(index) = iter::zip(&computed, stored).position(|(left, right)| left != right)
+        else {
+            return Ok(());
+        };
+        let position = page_position(offset + (index / CHECKSUM_BYTES * PAGE_BYTES) as u64);
+        let finding = format!("the page at byte {position} has a wrong checksum");
+        Err(self.report_corruption(finding))
+    }
+
     pub(super) fn is_disk_full(&self) -> bool {
         self.is_disk_full.load(Ordering::Relaxed)
     }
@@ -232,6 +281,9 @@ impl FileAccess {
     }
 
     fn write(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
+        if self.is_read_only.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the database is read-only"));
+        }
         loop {
             let result = self.unless_closed(&write);
             let is_full = result.as_ref().is_err_and(is_disk_full);
@@ -306,6 +358,17 @@ mod tests {
             assert!(backend.sync_data().is_err());
         }
         assert_eq!(file.metadata().unwrap().len(), 0);
+    }
+
+    #[test]
+    fn failed_read_is_corruption() {
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        let unreadable = File::options().write(true).open(&path).unwrap();
+        let access = FileAccess::new("rows.redb".into());
+        let error = access.read_pages(&unreadable, 4096, &mut [0; PAGE_BYTES]).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+        let message = access.check_intact().unwrap_err().to_string();
+        assert!(message.starts_with("the file rows.redb is corrupt: cannot read byte 8192: "));
     }
 
     #[test]

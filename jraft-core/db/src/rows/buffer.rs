@@ -26,6 +26,13 @@ impl Buffers {
         self.by_group.get(group).cloned().unwrap_or_default()
     }
 
+    /// Removes and returns the changes of `group`. They still count as written bytes.
+    pub(super) fn take(&mut self, group: &GroupId) -> Buffer {
+        let buffer = self.by_group.remove(group).unwrap_or_default();
+        self.rows -= buffer.rows.size();
+        buffer
+    }
+
     pub(super) fn append(&mut self, group: &GroupId, changes: &Buffer) {
         let buffer = self.by_group.entry(group.clone()).or_default();
         self.rows -= buffer.rows.size();

@@ -1,5 +1,6 @@
 //! The state that the groups of a database share with its writer thread.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,8 +11,10 @@ use jraft_core::GroupId;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::backend::FileAccess;
+use super::bad_page::is_corruption;
 use super::buffer::{Buffer, Buffers};
-use super::file::{FileView, GroupSizes};
+use super::file::GroupSizes;
+use super::file_view::FileView;
 use super::interrupt::Reads;
 use super::pacing::Backlog;
 
@@ -42,7 +45,11 @@ pub(super) struct State {
     pub(super) active: Buffers,
     /// The previous buffer, while it is being written.
     pub(super) flushing: Buffers,
-    /// `None` while the file is compacted in place.
+    /// The active and the flushing buffer of each group whose flush has met a bad page.
+    stalled: BTreeMap<GroupId, [Buffer; 2]>,
+    /// The groups that have [left](super::placement) the file, because it is corrupt.
+    pub(super) left: BTreeSet<GroupId>,
+    /// `None` while the file is compacted in place, or if it is too corrupt to open.
     pub(super) file: Option<Arc<FileView>>,
     /// The number of rows at which the buffer is flushed. It shrinks with the free disk space.
     pub(super) flush_rows: usize,
@@ -76,22 +83,37 @@ impl State {
         by_rows.max(bytes as f64 / FLUSH_BYTES as f64) / 2.0
     }
 
+    /// Keeps the changes of `group` in memory for good, and rejects its further commits.
+    pub(super) fn stall(&mut self, group: GroupId) {
+        let buffers = [self.active.take(&group), self.flushing.take(&group)];
+        let previous = self.stalled.insert(group, buffers);
+        assert!(previous.is_none(), "a stalled group has nothing to flush");
+    }
+
     fn has_changes_of(&self, group: &GroupId) -> bool {
         self.active.by_group.contains_key(group) || self.flushing.by_group.contains_key(group)
     }
 }
 
 impl Database {
+    pub(super) fn new(access: Arc<FileAccess>) -> Arc<Self> {
+        Arc::new(Self { access, ..Self::default() })
+    }
+
     /// Returns the buffers, newest first, and the file beneath them.
     pub(super) fn contents(&self, group: &GroupId) -> io::Result<([Buffer; 2], Arc<FileView>)> {
-        let state = self.wait_until(|state| state.file.is_some())?;
-        let file = state.file.clone().expect("the wait has ensured this");
-        Ok(([state.active.changes_of(group), state.flushing.changes_of(group)], file))
+        let state = self.wait_until(|state| state.file.is_some() || self.is_read_only())?;
+        let Some(file) = state.file.clone() else { return Err(self.corruption()) };
+        let buffers = match state.stalled.get(group) {
+            Some(buffers) => buffers.clone(),
+            None => [state.active.changes_of(group), state.flushing.changes_of(group)],
+        };
+        Ok((buffers, file))
     }
 
     pub(super) fn commit(&self, group: &GroupId, changes: &Buffer) -> io::Result<()> {
         self.delay_commit(changes);
-        let mut state = self.wait_until(|state| {
+        let mut state = self.wait_to_write(group, |state| {
             // The limit on rows only prevents a full disk, so it must not block deletions on one.
             state.active.written_bytes < 2 * FLUSH_BYTES
                 && (state.active.rows < 2 * state.flush_rows || self.access.is_disk_full())
@@ -132,17 +154,17 @@ impl Database {
         }
     }
 
-    /// Replaces the active buffer with an empty one, and returns its changes.
-    pub(super) fn start_flush(&self, state: &mut State) -> Vec<Buffer> {
+    /// Replaces the active buffer with an empty one, and returns its groups and their changes.
+    pub(super) fn start_flush(&self, state: &mut State) -> (Vec<GroupId>, Vec<Buffer>) {
         assert!(state.flushing.by_group.is_empty(), "the previous flush has been published");
         state.flushing = mem::take(&mut state.active);
         state.cancel_delays();
         self.access.flushed_rows.store(0, Ordering::Relaxed);
-        state.flushing.by_group.values().cloned().collect()
+        state.flushing.by_group.clone().into_iter().unzip()
     }
 
     pub(super) fn sync(&self, group: &GroupId) -> io::Result<()> {
-        let mut state = self.wait_until(|_| true)?;
+        let mut state = self.wait_to_write(group, |_| true)?;
         // A group must be able to start while the changes of others wait for disk space.
         if !state.has_changes_of(group) {
             return Ok(());
@@ -151,25 +173,69 @@ impl Database {
         state.requested_commits = commits;
         drop(state);
         self.work.notify_one();
-        self.wait_until(|state| state.durable_commits >= commits).map(drop)
+        self.wait_to_write(group, |state| state.durable_commits >= commits).map(drop)
     }
 
-    /// Returns the first error of any read or write.
+    /// Fails if a commit of `group` would fail.
+    pub(super) fn check_writable(&self, group: &GroupId) -> io::Result<()> {
+        self.wait_to_write(group, |_| true).map(drop)
+    }
+
+    pub(super) fn has_left(&self, group: &GroupId) -> bool {
+        self.state.lock().left.contains(group)
+    }
+
+    /// Rejects all further commits, because the file is too corrupt to write. Reads continue, from
+    /// `file` if that is given.
+    pub(super) fn set_read_only(&self, file: Option<Arc<FileView>>) {
+        assert!(self.access.is_corrupt(), "only corruption makes a file read-only");
+        let mut state = self.state.lock();
+        self.access.is_read_only.store(true, Ordering::Relaxed);
+        let _old_file = file.map(|file| state.file.replace(file));
+        state.cancel_delays();
+        drop(state);
+        self.progress.notify_all();
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.access.is_read_only.load(Ordering::Relaxed)
+    }
+
+    fn corruption(&self) -> io::Error {
+        self.access.check_intact().expect_err("the file is known to be corrupt")
+    }
+
+    /// Returns the first error of any read or write, other than corruption.
     pub(super) fn check(&self) -> io::Result<()> {
         self.wait_until(|_| true).map(drop)
     }
 
-    /// Accesses the file. After an error all further calls fail, and the next maintenance stops
-    /// the nodes, even if the application has ignored the error.
+    /// Accesses the file. After an error other than corruption, all further calls fail, and the
+    /// next maintenance stops the nodes, even if the application has ignored the error.
     pub(super) fn fail_on_error<T>(&self, access: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let result = catch_unwind(AssertUnwindSafe(access)).unwrap_or_else(|_| {
             Err(io::Error::other("redb has panicked: the file is probably corrupt"))
         });
-        if let Err(error) = &result {
+        if let Err(error) = &result
+            && !is_corruption(error)
+        {
             self.state.lock().failure.get_or_insert_with(|| error.to_string());
             self.progress.notify_all();
         }
         result
+    }
+
+    /// Like [`Self::wait_until`], but fails if corruption keeps `group` from being flushed.
+    fn wait_to_write(
+        &self,
+        group: &GroupId,
+        is_ready: impl Fn(&State) -> bool,
+    ) -> io::Result<MutexGuard<'_, State>> {
+        let is_rejected = |state: &State| {
+            self.is_read_only() || state.stalled.contains_key(group) || state.left.contains(group)
+        };
+        let state = self.wait_until(|state| is_ready(state) || is_rejected(state))?;
+        if is_rejected(&state) { Err(self.corruption()) } else { Ok(state) }
     }
 
     fn wait_until(&self, is_ready: impl Fn(&State) -> bool) -> io::Result<MutexGuard<'_, State>> {

@@ -1,9 +1,10 @@
 //! The redb file: one table with the rows of all groups.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,26 +15,24 @@ use redb::{CompactionMode, ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::DATA;
 use super::backend::{Backend, FileAccess, page_position};
+use super::bad_page::{self, unless_corrupt};
 use super::buffer::Buffer;
+use super::commit::Commit;
+use super::file_view::FileView;
 
-type Slice = &'static [u8];
-/// A key and its value.
-pub(super) type Row = (Bytes, Bytes);
+pub(super) type Slice = &'static [u8];
 /// The space that the rows of each group take in full pages, by the name of the group.
 pub(super) type GroupSizes = BTreeMap<Vec<u8>, u64>;
 
-const ROWS: TableDefinition<Slice, Slice> = TableDefinition::new("rows.v1");
+pub(super) const ROWS: TableDefinition<Slice, Slice> = TableDefinition::new("rows.v1");
 /// The live, peak and spare bytes. redb can count its pages only by reading them all.
 const SIZES: TableDefinition<(), (u64, u64, u64)> = TableDefinition::new("sizes");
 const GROUP_SIZES: TableDefinition<Slice, u64> = TableDefinition::new("group sizes");
 /// The size of a page of redb, and of its header.
-const PAGE_BYTES: u64 = 4096;
+pub(super) const PAGE_BYTES: u64 = 4096;
 const PAGE_HEADER_BYTES: u64 = 4;
 /// The space that a row takes in a page besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 8;
-/// The limits of a [`Batch`]. Its last row may exceed the size.
-pub(super) const MAX_BATCH_ROWS: usize = 256;
-const MAX_BATCH_BYTES: usize = 64 << 10;
 
 /// The most that redb rewrites in one commit while it packs pages.
 const MAX_PACKED_BYTES: u64 = 1_000_000 * PAGE_BYTES;
@@ -46,6 +45,11 @@ pub(super) struct Compaction {
     pub(super) mode: CompactionMode,
     /// The size of the pages that are in use.
     used_bytes: u64,
+}
+
+/// Returns the keys of all groups, which start with an ASCII character.
+pub(super) const fn all_keys() -> Range<Bytes> {
+    Bytes::new()..Bytes::from_static(&[u8::MAX])
 }
 
 pub(super) fn open_or_create(path: &Path) -> io::Result<Arc<File>> {
@@ -72,56 +76,82 @@ impl RowFile {
         cache_bytes: u64,
         access: Arc<FileAccess>,
     ) -> io::Result<Self> {
-        with_redb(|| {
-            let redb = redb::Builder::new()
-                .set_cache_size(usize::try_from(cache_bytes).unwrap_or(usize::MAX))
-                .create_with_backend(Backend::new(Arc::clone(&file), Arc::clone(&access))?)?;
-            let sizes = match redb.begin_read()?.open_table(SIZES) {
-                Err(redb::TableError::TableDoesNotExist(_)) => None,
-                table => table?.get(())?.map(|sizes| sizes.value()),
-            };
-            let (live_bytes, peak_bytes, spare_bytes) = sizes.unwrap_or_default();
-            let group_sizes = read_group_sizes(&redb)?;
-            let redb = Arc::new(redb);
-            Ok(Self { redb, file, access, live_bytes, peak_bytes, spare_bytes, group_sizes })
-        })
+        let backend = Backend::new(Arc::clone(&file), Arc::clone(&access))?;
+        let mut builder = redb::Builder::new();
+        builder.set_cache_size(usize::try_from(cache_bytes).unwrap_or(usize::MAX));
+        // No checksum covers the length of the file. redb rejects a wrong one, or panics.
+        let redb = match catch_unwind(AssertUnwindSafe(|| builder.create_with_backend(backend))) {
+            Err(_) => Err(access.report_corruption("redb has panicked while it opened it")),
+            Ok(Err(redb::DatabaseError::Storage(redb::StorageError::Corrupted(finding)))) => {
+                Err(access.report_corruption(finding.to_lowercase()))
+            }
+            Ok(result) => result.map(Arc::new).map_err(|error| io_error(&access, error.into())),
+        }?;
+        let (live_bytes, peak_bytes, spare_bytes) = with_redb(&access, || read_sizes(&*redb))?;
+        let group_sizes = with_redb(&access, || read_group_sizes(&*redb))?;
+        Ok(Self { redb, file, access, live_bytes, peak_bytes, spare_bytes, group_sizes })
     }
 
     pub(super) fn view(&self) -> io::Result<Arc<FileView>> {
-        let table = with_redb(|| Ok(self.redb.begin_read()?.open_table(ROWS)?))?;
-        Ok(Arc::new(FileView { table, _redb: Arc::clone(&self.redb) }))
+        FileView::new(Arc::clone(&self.redb), self.last_commit()?)
     }
 
-    /// Writes `changes` atomically and durably.
+    pub(super) fn last_commit(&self) -> io::Result<Commit> {
+        Commit::last(&self.file, &self.access)
+    }
+
+    /// Writes `changes` atomically and durably. After an error, the file cannot be written again.
     pub(super) fn write(&mut self, changes: &[Buffer]) -> io::Result<()> {
-        with_redb(|| {
+        self.try_write(changes)?.or_else(|_| self.access.check_intact())
+    }
+
+    /// Like [`Self::write`], but if one of `changes` meets a bad page, writes nothing and returns
+    /// its position. The file can then still be written.
+    pub(super) fn try_write(&mut self, changes: &[Buffer]) -> io::Result<Result<(), usize>> {
+        let access = Arc::clone(&self.access);
+        with_redb(&access, || {
             let mut transaction = self.redb.begin_write()?;
             // Opening after a crash then need not read the whole file.
             transaction.set_quick_repair(true);
             let mut table = transaction.open_table(ROWS)?;
             let mut change = SizeChange::default();
-            for buffer in changes {
-                apply(&mut table, buffer, &mut change, &self.access.flushed_rows)?;
-            }
-            drop(table);
-            let mut table = transaction.open_table(GROUP_SIZES)?;
-            for (group, difference) in change.by_group {
-                let old = self.group_sizes.remove(&group).unwrap_or_default();
-                let new = old.saturating_add_signed(difference);
-                if new == 0 {
-                    table.remove(&group[..])?;
-                } else {
-                    table.insert(&group[..], new)?;
-                    self.group_sizes.insert(group, new);
+            for (position, buffer) in changes.iter().enumerate() {
+                let apply = || Ok(apply(&mut table, buffer, &mut change, &access.flushed_rows)?);
+                if unless_corrupt(with_redb(&access, apply))?.is_none() {
+                    drop(table);
+                    transaction.abort()?;
+                    return Ok(Err(position));
                 }
             }
             drop(table);
-            self.live_bytes = self.live_bytes.saturating_add_signed(change.live_bytes);
-            self.peak_bytes = self.peak_bytes.max(self.live_bytes);
-            let sizes = (self.live_bytes, self.peak_bytes, self.spare_bytes);
-            transaction.open_table(SIZES)?.insert((), sizes)?;
-            Ok(transaction.commit()?)
+            self.write_sizes(&transaction, change)?;
+            Ok(Ok(transaction.commit()?))
         })
+    }
+
+    fn write_sizes(
+        &mut self,
+        transaction: &redb::WriteTransaction,
+        change: SizeChange,
+    ) -> Result<(), redb::Error> {
+        let mut table = transaction.open_table(GROUP_SIZES)?;
+        for (group, difference) in change.by_group {
+            let old = self.group_sizes.remove(&group).unwrap_or_default();
+            let new = old.saturating_add_signed(difference);
+            if new == 0 {
+                table.remove(&group[..])?;
+            } else {
+                table.insert(&group[..], new)?;
+                self.group_sizes.insert(group, new);
+            }
+        }
+        // Its destructor would panic if a bad page poisoned the transaction while it is open.
+        drop(table);
+        self.live_bytes = self.live_bytes.saturating_add_signed(change.live_bytes);
+        self.peak_bytes = self.peak_bytes.max(self.live_bytes);
+        let sizes = (self.live_bytes, self.peak_bytes, self.spare_bytes);
+        transaction.open_table(SIZES)?.insert((), sizes)?;
+        Ok(())
     }
 
     /// Returns the most thorough compaction that needs at most `free_bytes`. Reads the whole file.
@@ -131,9 +161,13 @@ impl RowFile {
     /// fills the start of the file, including its holes: up to the size of the pages in use if it
     /// only moves them, and further by the size of the rows if it also packs them.
     pub(super) fn plan_compaction(&mut self, free_bytes: u64) -> io::Result<Option<Compaction>> {
+        // A bad page that redb met below would end all writes, whereas a read has no such effect.
+        if unless_corrupt(self.view()?.verify(&all_keys()))?.is_none() {
+            return Ok(None);
+        }
         // This frees the pages that the last write has replaced.
         self.write(&[])?;
-        let used_bytes = with_redb(|| {
+        let used_bytes = with_redb(&self.access, || {
             let transaction = self.redb.begin_write()?;
             let pages = transaction.stats()?.allocated_pages();
             transaction.abort()?;
@@ -161,10 +195,13 @@ impl RowFile {
     /// Shrinks the file in place. Returns `false` if a view of it exists.
     pub(super) fn try_compact(&mut self, compaction: Compaction) -> io::Result<bool> {
         let Some(redb) = Arc::get_mut(&mut self.redb) else { return Ok(false) };
-        match redb.compact(compaction.mode) {
-            Err(redb::CompactionError::TransactionInProgress) => return Ok(false),
-            result => result.map_err(io_error)?,
-        };
+        let is_compacted = with_redb(&self.access, || match redb.compact(compaction.mode) {
+            Err(redb::CompactionError::TransactionInProgress) => Ok(false),
+            result => Ok(result.map(|_| true)?),
+        })?;
+        if !is_compacted {
+            return Ok(false);
+        }
         self.peak_bytes = match compaction.mode {
             CompactionMode::Maximum => self.live_bytes,
             // The space of deleted rows remains in the pages that have others.
@@ -176,7 +213,16 @@ impl RowFile {
     }
 }
 
-fn read_group_sizes(redb: &redb::Database) -> Result<GroupSizes, redb::Error> {
+/// Returns the live, peak and spare bytes.
+pub(super) fn read_sizes(redb: &impl ReadableDatabase) -> Result<(u64, u64, u64), redb::Error> {
+    let sizes = match redb.begin_read()?.open_table(SIZES) {
+        Err(redb::TableError::TableDoesNotExist(_)) => None,
+        table => table?.get(())?.map(|sizes| sizes.value()),
+    };
+    Ok(sizes.unwrap_or_default())
+}
+
+pub(super) fn read_group_sizes(redb: &impl ReadableDatabase) -> Result<GroupSizes, redb::Error> {
     let table = match redb.begin_read()?.open_table(GROUP_SIZES) {
         Err(redb::TableError::TableDoesNotExist(_)) => return Ok(GroupSizes::new()),
         table => table?,
@@ -249,67 +295,30 @@ fn apply(
     Ok(())
 }
 
-fn with_redb<T>(f: impl FnOnce() -> Result<T, redb::Error>) -> io::Result<T> {
-    f().map_err(io_error)
+pub(super) fn with_redb<T>(
+    access: &FileAccess,
+    call: impl FnOnce() -> Result<T, redb::Error>,
+) -> io::Result<T> {
+    bad_page::catch(|| call().map_err(|error| io_error(access, error)))
 }
 
 /// Keeps only the kind that means corruption. redb has failed permanently, so no error may look
 /// like a full disk, or like one that is transient.
-fn io_error(error: impl Into<redb::Error>) -> io::Error {
-    match error.into() {
-        redb::Error::Io(error) if error.kind() == io::ErrorKind::InvalidData => error,
-        error => io::Error::other(error),
+#[cold]
+fn io_error(access: &FileAccess, error: redb::Error) -> io::Error {
+    match (error, access.check_intact()) {
+        (redb::Error::Io(error), _) if bad_page::is_corruption(&error) => error,
+        // The cause may also be a failed write, which the writer reports itself.
+        (redb::Error::PreviousIo, Err(corruption)) => corruption,
+        (error, _) => io::Error::other(error),
     }
-}
-
-/// The contents of the file after one write.
-pub(super) struct FileView {
-    table: redb::ReadOnlyTable<Slice, Slice>,
-    /// Keeps the file open after a copy has replaced it.
-    _redb: Arc<redb::Database>,
-}
-
-impl FileView {
-    pub(super) fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        let value = self.table.get(key).map_err(io_error)?;
-        Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
-    }
-
-    /// Reads up to `max_rows` rows from the start of `range`, or from its end.
-    pub(super) fn read_batch(
-        &self,
-        range: &Range<Bytes>,
-        is_reverse: bool,
-        max_rows: usize,
-    ) -> io::Result<Batch> {
-        let mut cursor = self.table.range(&range.start[..]..&range.end[..]).map_err(io_error)?;
-        let mut rows = VecDeque::new();
-        let mut bytes = 0;
-        while rows.len() < max_rows && bytes < MAX_BATCH_BYTES {
-            let next = if is_reverse { cursor.next_back() } else { cursor.next() };
-            let Some((key, value)) = next.transpose().map_err(io_error)? else {
-                return Ok(Batch { rows, is_last: true });
-            };
-            let key = Bytes::copy_from_slice(key.value());
-            let value = Bytes::copy_from_slice(value.value());
-            bytes += key.len() + value.len();
-            rows.push_back((key, value));
-        }
-        Ok(Batch { rows, is_last: false })
-    }
-}
-
-/// Consecutive rows of the file. Unlike a cursor of redb, they keep no page from being reused.
-#[derive(Default)]
-pub(super) struct Batch {
-    pub(super) rows: VecDeque<Row>,
-    /// Whether the range is known to have no further rows.
-    pub(super) is_last: bool,
 }
 
 #[cfg(test)]
 mod tests {
     use std::thread;
+
+    use jraft_core::storage::DiskFile;
 
     use super::*;
 
@@ -356,6 +365,21 @@ mod tests {
             assert!(file_bytes() < old_bytes, "{compaction:?}");
         }
         assert_eq!(modes.last(), Some(&CompactionMode::Maximum));
+    }
+
+    #[test]
+    fn corrupt_file_is_not_compacted_and_stays_writable() {
+        let mut file = file_with_unused_space();
+        let mut page = [0; PAGE_BYTES as usize];
+        for position in (0..file.file.metadata().unwrap().len()).step_by(page.len()) {
+            file.file.read_exact_at(position, &mut page).unwrap();
+            if page.windows(7).any(|key| key == b"g\x0005001") {
+                file.file.write_at(position, b"damage").unwrap();
+            }
+        }
+        assert!(file.plan_compaction(u64::MAX).unwrap().is_none());
+        assert!(file.access.is_corrupt());
+        file.write(&[]).unwrap();
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::{fmt, io};
 
 use parking_lot::{Mutex, RwLock};
 
-use super::file::FileView;
+use super::file_view::FileView;
 use crate::deadline::Deadline;
 
 /// The clock is read once per this many rows, so most commands never read it.
@@ -22,8 +22,17 @@ pub(super) enum Interruption {
     Timeout(Deadline),
     /// The writes of the call exceed this many bytes.
     TooManyWrites(usize),
-    /// A read of the file has failed with this message.
-    Fault(String),
+    /// A read of the file has failed with this error.
+    Fault(io::ErrorKind, String),
+}
+
+impl Interruption {
+    pub(super) fn to_error(&self) -> io::Error {
+        match self {
+            Self::Fault(kind, message) => io::Error::new(*kind, message.clone()),
+            _ => io::Error::other(self.to_string()),
+        }
+    }
 }
 
 impl fmt::Display for Interruption {
@@ -42,7 +51,7 @@ impl fmt::Display for Interruption {
                 "its writes exceed the {max_bytes} bytes that a log entry has room for (half of \
                  `max_frame_bytes`)"
             ),
-            Self::Fault(message) => f.write_str(message),
+            Self::Fault(_, message) => f.write_str(message),
         }
     }
 }
@@ -93,8 +102,16 @@ impl ViewControl {
             interruption.get_or_insert(Interruption::Timeout(deadline));
         }
         match interruption {
-            Some(interruption) => Err(io::Error::other(interruption.to_string())),
+            Some(interruption) => Err(interruption.to_error()),
             None => Ok(()),
+        }
+    }
+
+    /// Fails if a read of the file has failed.
+    pub(super) fn check_fault(&self) -> io::Result<()> {
+        match &self.state.lock().interruption {
+            Some(fault @ Interruption::Fault(..)) => Err(fault.to_error()),
+            _ => Ok(()),
         }
     }
 
@@ -105,11 +122,12 @@ impl ViewControl {
     ) -> io::Result<T> {
         let guard = self.file.read();
         let Some(file) = guard.as_deref() else {
-            return Err(io::Error::other(Interruption::TooMuchSpace.to_string()));
+            return Err(Interruption::TooMuchSpace.to_error());
         };
         let result = read(file);
         if let Err(error) = &result {
-            self.state.lock().interruption = Some(Interruption::Fault(error.to_string()));
+            self.state.lock().interruption =
+                Some(Interruption::Fault(error.kind(), error.to_string()));
         }
         result
     }

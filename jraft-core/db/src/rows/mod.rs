@@ -37,9 +37,26 @@
 //! An LSM tree would write less, but its deletions need space and slow down scans until a
 //! compaction.
 //!
-//! Each page has a checksum, which is verified whenever the page is read from the disk. Corruption
-//! therefore causes an error, never a wrong or missing row. Like any failed read or write, it stops
-//! all groups of the database. A lack of file descriptors or of kernel memory causes a retry.
+//! A failed write or fsync stops all groups of the database. A lack of file descriptors or of
+//! kernel memory causes a retry.
+//!
+//! # Corruption
+//!
+//! Each page has a checksum, which is verified whenever the page is read from the disk. A page that
+//! is corrupt, missing or unreadable therefore never gives a wrong or missing row. It fails the
+//! read, command or export that needs it, and the other rows stay available. Each hash check reads
+//! all pages of its group, bypassing the cache.
+//!
+//! A write does not read its page until the buffer is flushed. If that page is bad, the changes of
+//! the group stay in memory, and its commits fail until it is repaired. Other groups continue. Once
+//! the file is known to be corrupt, a command that writes to a bad page fails instead, and so does
+//! one that deletes a row within a page of it. If redb's own tables are corrupt, or the file is
+//! truncated, the commits of all groups may fail. Without the header or the root of the B-tree,
+//! their reads fail too.
+//!
+//! All groups of a corrupt file are repaired, because it cannot be shrunk or trusted again. Each
+//! moves to a new file when its repair starts. The corrupt file is deleted when the last group has
+//! moved or was destroyed, so the disk needs room for both, unless there is only one group.
 //!
 //! # Disk space
 //!
@@ -58,13 +75,18 @@
 //! afterwards, and so do the pages that overwrites have replaced.
 
 mod backend;
+mod bad_page;
 mod buffer;
 mod change;
+mod commit;
 mod database;
 mod file;
+mod file_view;
 mod fsync;
 mod interrupt;
+mod layout;
 mod pacing;
+mod placement;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -72,21 +94,22 @@ mod view;
 mod writer;
 
 use std::io::{self, BufRead, Write};
-use std::path::PathBuf;
+use std::ops::Range;
 use std::sync::Arc;
 
 pub use bytes::Bytes;
-use jraft_core::internal::Format;
-use jraft_core::store::{Call, Interrupt, Location, Recording, Store};
+use jraft_core::internal::{Format, is_disk_full};
+use jraft_core::store::{Call, Interrupt, Location, Recording, Store, is_transient_error};
 use jraft_core::{ApplyError, GroupId};
 use parking_lot::Mutex;
 
+use self::bad_page::unless_corrupt;
 use self::buffer::Buffer;
 use self::database::Database;
+pub(crate) use self::layout::has_files;
+use self::placement::{Placement, delete_rows};
 pub use self::transaction::Transaction;
 pub use self::view::{Scan, View};
-pub(crate) use self::writer::FILE;
-use self::writer::WriterThread;
 use crate::files::{ExportHeader, IMPORT_BATCH_BYTES, read_field, write_field};
 
 /// The first line of an export. The key and the value of each row follow, as fields.
@@ -101,44 +124,36 @@ const DATA: u8 = 1;
 /// The [`Store`] of ordered rows.
 #[derive(Debug)]
 pub struct Rows {
+    /// Changes when the group leaves a corrupt file. Never held during I/O.
+    database: Mutex<Arc<Database>>,
     shared: Arc<Shared>,
     location: Location,
     data_prefix: Bytes,
     header_key: Bytes,
 }
 
-/// The database, which is closed when the last group drops this.
-#[derive(Debug)]
-struct Shared {
-    writer: WriterThread,
-    /// Held while the rows of destroyed groups are deleted.
-    collecting: Mutex<()>,
-}
-
-impl Shared {
-    fn open(dir: PathBuf, location: &Location, cache_bytes: u64) -> io::Result<Self> {
-        let writer = WriterThread::start(dir, location, cache_bytes)?;
-        Ok(Self { writer, collecting: Mutex::new(()) })
-    }
-}
+/// The files, which are closed when the last group drops this. Only a start, a repair and the
+/// maintenance need its lock.
+type Shared = Mutex<Placement>;
 
 impl Rows {
-    fn database(&self) -> &Arc<Database> {
-        &self.shared.writer.database
+    fn database(&self) -> Arc<Database> {
+        Arc::clone(&self.database.lock())
     }
 
-    fn delete_group(&self, group: &GroupId) -> io::Result<()> {
-        let mut changes = Buffer::default();
-        changes.clear(prefix(group, HEADER)..prefix(group, DATA + 1));
-        self.database().commit(group, &changes)
+    fn leave_corrupt_file(&self) -> io::Result<()> {
+        let mut placement = self.shared.lock();
+        let database = placement.move_group(self.location.group())?;
+        let old_database = std::mem::replace(&mut *self.database.lock(), database);
+        // On Windows, this reference has kept the old file from being deleted.
+        drop(old_database);
+        placement.delete_unused_files()
     }
+}
 
-    fn delete_destroyed_groups(&self) -> io::Result<()> {
-        self.location.collect_destroyed(|group| {
-            self.delete_group(group)?;
-            self.database().sync(group)
-        })
-    }
+/// Returns the keys of the header and the data of `group`.
+fn group_range(group: &GroupId) -> Range<Bytes> {
+    prefix(group, HEADER)..prefix(group, DATA + 1)
 }
 
 fn prefix(group: &GroupId, part: u8) -> Bytes {
@@ -152,7 +167,15 @@ impl Store for Rows {
     fn open(location: &Location) -> io::Result<Self> {
         // Only a group with a directory is marked when it is destroyed.
         location.dir()?;
-        open_shared(location)
+        let shared = open_shared(location)?;
+        let database = shared.lock().add_group(location.group())?;
+        Ok(Self {
+            database: Mutex::new(database),
+            shared,
+            location: location.clone(),
+            data_prefix: prefix(location.group(), DATA),
+            header_key: prefix(location.group(), HEADER),
+        })
     }
 
     fn begin(&self) -> io::Result<Transaction> {
@@ -188,13 +211,18 @@ impl Store for Rows {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.database().sync(self.location.group())
+        let database = self.database();
+        match database.sync(self.location.group()) {
+            // A concurrent `clear` has durably replaced all that this was to persist.
+            Err(_) if !Arc::ptr_eq(&database, &self.database()) => self.sync(),
+            result => result,
+        }
     }
 
     fn export(view: &View, output: &mut dyn Write) -> io::Result<()> {
         EXPORT_HEADER.write(output)?;
         for row in view.prefix([]) {
-            let (key, value) = row?;
+            let (key, value) = row.map_err(|error| view.hide_repaired(error))?;
             write_field(output, &key)?;
             write_field(output, &value)?;
         }
@@ -215,17 +243,32 @@ impl Store for Rows {
     }
 
     fn clear(&self) -> io::Result<()> {
-        self.delete_group(self.location.group())
+        if unless_corrupt(delete_rows(&self.database(), self.location.group()))?.is_some() {
+            return Ok(());
+        }
+        self.database().check()?;
+        match self.leave_corrupt_file() {
+            Err(error) if is_transient_error(&error) => {
+                Err(io::Error::new(io::ErrorKind::ResourceBusy, error))
+            }
+            Err(error) if is_disk_full(&error) => Err(error),
+            // This may be a failed fsync, which no retry may hide.
+            result => self.database().fail_on_error(|| result),
+        }
     }
 
     fn maintain(&self) -> io::Result<()> {
-        self.database().check()?;
-        let Some(_guard) = self.shared.collecting.try_lock() else { return Ok(()) };
-        self.delete_destroyed_groups()
+        let database = self.database();
+        database.check()?;
+        if let Some(mut placement) = self.shared.try_lock() {
+            placement.collect_garbage()?;
+        }
+        database.access.check_intact()
     }
 
     fn size(&self) -> Option<u64> {
-        let sizes = self.database().group_sizes.lock();
+        let database = self.database();
+        let sizes = database.group_sizes.lock();
         Some(sizes.get(self.location.group().as_str().as_bytes()).copied().unwrap_or_default())
     }
 
@@ -233,21 +276,23 @@ impl Store for Rows {
         view.start_read()
     }
 
+    fn end_read(view: &View) -> io::Result<()> {
+        view.control.check_fault().map_err(|error| view.hide_repaired(error))
+    }
+
+    fn verify(view: &View) -> io::Result<()> {
+        view.verify().map_err(|error| view.hide_repaired(error))
+    }
+
     fn on_destroyed(location: &Location) -> io::Result<()> {
         open_shared(location).map(drop)
     }
 }
 
-fn open_shared(location: &Location) -> io::Result<Rows> {
-    let shared = location.shared(|dir| Shared::open(dir, location, location.cache_bytes()))?;
-    let rows = Rows {
-        shared: Arc::clone(&shared),
-        location: location.clone(),
-        data_prefix: prefix(location.group(), DATA),
-        header_key: prefix(location.group(), HEADER),
-    };
+fn open_shared(location: &Location) -> io::Result<Arc<Shared>> {
+    let open = |dir| Placement::open(dir, location, location.cache_bytes()).map(Shared::new);
+    let shared = location.shared(open)?;
     // This group may itself have been destroyed.
-    let _guard = shared.collecting.lock();
-    rows.delete_destroyed_groups()?;
-    Ok(rows)
+    shared.lock().collect_garbage()?;
+    Ok(shared)
 }

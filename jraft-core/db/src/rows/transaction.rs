@@ -112,7 +112,7 @@ impl Transaction {
         self.journal.borrow_mut().max_bytes = None;
 
         let result = match self.view.control.end_call() {
-            Some(Interruption::Fault(message)) => return Err(io::Error::other(message)),
+            Some(fault @ Interruption::Fault(..)) => return Err(fault.to_error()),
             Some(timeout @ Interruption::Timeout(deadline)) => {
                 return Ok(deadline.recording(ApplyError::new(timeout.to_string())));
             }
@@ -122,6 +122,7 @@ impl Transaction {
         if let Err(error) = result {
             return Ok(Recording::Failed(error));
         }
+        self.view.check_flushable(&self.journal.borrow().writes)?;
         savepoint.keep();
         // A copy takes one allocation, whereas a new vector would grow several times in each call.
         let writes = self.journal.borrow().writes.clone();
@@ -173,12 +174,8 @@ impl Transaction {
             }
             Change::Delete { key } => self.set(self.view.full_key(key), None),
             Change::Clear { start, end } => {
-                let end = match end {
-                    Some(end) => self.view.full_key(end),
-                    None => self.view.prefix_range([]).end,
-                };
                 self.save_all_changes();
-                self.changes().clear(self.view.full_key(start)..end);
+                self.changes().clear(self.view.cleared_range(start, end));
             }
         }
     }

@@ -12,11 +12,14 @@ use bytes::Bytes;
 use jraft_core::GroupId;
 use jraft_core::store::Interrupt;
 
+use super::bad_page::is_corruption;
 use super::buffer::Buffer;
+use super::change::Change;
 use super::database::Database;
-use super::file::{Batch, FileView, MAX_BATCH_ROWS, Row};
+use super::file_view::{Batch, FileView, MAX_BATCH_ROWS, Row};
 use super::interrupt::{Interruption, ViewControl};
 use super::transaction::Transaction;
+use super::{HEADER, group_range, prefix};
 
 /// A consistent state of the rows of one group, in the lexicographic order of their keys.
 ///
@@ -33,19 +36,10 @@ pub struct View {
 }
 
 impl View {
-    pub(super) fn new(
-        database: &Arc<Database>,
-        group: &GroupId,
-        prefix: Bytes,
-    ) -> io::Result<Self> {
+    pub(super) fn new(database: Arc<Database>, group: &GroupId, prefix: Bytes) -> io::Result<Self> {
         let ([active, flushing], file) = database.contents(group)?;
         let buffers = RefCell::new([Buffer::default(), active, flushing]);
-        Ok(Self {
-            prefix,
-            buffers,
-            control: ViewControl::new(file),
-            database: Arc::clone(database),
-        })
+        Ok(Self { prefix, buffers, control: ViewControl::new(file), database })
     }
 
     /// Returns the value of `key`.
@@ -92,6 +86,60 @@ impl View {
                 control.interrupt(Interruption::CallerLeft);
             }
         })
+    }
+
+    /// Implements [`Store::verify`](jraft_core::store::Store::verify).
+    pub(super) fn verify(&self) -> io::Result<()> {
+        self.database.access.check_intact()?;
+        self.read_file(|file| file.verify(&group_range(&self.group())))
+    }
+
+    /// Fails if the file is known to be corrupt, and a flush of the recorded `writes` would meet a
+    /// bad page. That would stall the group, whereas this fails only their command.
+    pub(super) fn check_flushable(&self, mut writes: &[u8]) -> io::Result<()> {
+        if !self.database.access.is_corrupt() || writes.is_empty() {
+            return Ok(());
+        }
+        let group = self.group();
+        self.database.check_writable(&group)?;
+        let mut changes = Vec::new();
+        while !writes.is_empty() {
+            changes.push(Change::decode(&mut writes)?);
+        }
+        self.read_file(|file| {
+            file.get(&prefix(&group, HEADER))?;
+            changes.into_iter().try_for_each(|change| match change {
+                Change::Put { key, .. } => file.get(&self.full_key(key)).map(drop),
+                Change::Delete { key } => file.read_for_deletion(&self.full_range(key..=key)),
+                Change::Clear { start, end } => {
+                    file.read_for_deletion(&self.cleared_range(start, end))
+                }
+            })
+        })
+    }
+
+    /// Changes the kind of an error if the group has left the corrupt file since this view was
+    /// created. The library would otherwise repair the group again.
+    pub(super) fn hide_repaired(&self, error: io::Error) -> io::Error {
+        if is_corruption(&error) && self.database.has_left(&self.group()) {
+            return io::Error::other(format!("the read started before a repair: {error}"));
+        }
+        error
+    }
+
+    /// Parses the name of the group, which a view does not keep because it is rarely needed.
+    fn group(&self) -> GroupId {
+        let name = String::from_utf8_lossy(&self.prefix[..self.prefix.len() - 1]);
+        name.parse().expect("a prefix is the name of a group and one byte")
+    }
+
+    /// Returns the keys of a [`Change::Clear`].
+    pub(super) fn cleared_range(&self, start: &[u8], end: Option<&[u8]>) -> Range<Bytes> {
+        let end = match end {
+            Some(end) => self.full_key(end),
+            None => self.prefix_range([]).end,
+        };
+        self.full_key(start)..end
     }
 
     fn read_file<T>(&self, read: impl FnOnce(&FileView) -> io::Result<T>) -> io::Result<T> {

@@ -1,25 +1,27 @@
 //! The thread that writes the buffer to the file, and returns unused space to the file system.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use std::{fs, io, mem};
 
-use bytes::Bytes;
 use jraft_core::internal::platform;
 use jraft_core::store::{DiskSpace, Location};
 
+use super::backend::FileAccess;
+use super::bad_page::unless_corrupt;
 use super::buffer::Buffer;
+use super::commit::Commit;
 use super::database::Database;
-use super::file::{FileView, MAX_BATCH_ROWS, RowFile, open_or_create};
+use super::file::{RowFile, all_keys, open_or_create};
+use super::file_view::{FileView, MAX_BATCH_ROWS};
 use super::view::successor;
 use crate::files::{DirLock, remove_if_exists};
 
-pub(crate) const FILE: &str = "rows.redb";
-/// A file that is not complete yet.
-const NEW_FILE: &str = "rows.redb.new";
+/// Is appended to the name of a file that is not complete yet.
+pub(super) const NEW_EXTENSION: &str = "new";
 
 const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the thread checks the free space while it is idle.
@@ -42,23 +44,64 @@ const READ_SPACE_BYTES: u64 = 32 << 20;
 /// The space that a read may hold on a full disk.
 const MIN_READ_SPACE_BYTES: u64 = 1 << 20;
 
-/// Owns the thread. Dropping it flushes the buffer and closes the file.
+/// What the writers of a directory have in common.
+#[derive(Clone, Debug)]
+pub(super) struct Settings {
+    pub(super) lock: Arc<DirLock>,
+    pub(super) location: Location,
+    pub(super) cache_bytes: u64,
+}
+
+/// Owns the thread. Dropping it flushes the buffer, and ends the thread.
 #[derive(Debug)]
 pub(super) struct WriterThread {
-    pub(super) database: Arc<Database>,
+    database: Arc<Database>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl WriterThread {
-    pub(super) fn start(dir: PathBuf, location: &Location, cache_bytes: u64) -> io::Result<Self> {
-        let mut writer = Writer::open(dir, location.clone(), cache_bytes)?;
-        let database = Arc::clone(&writer.database);
+    /// Opens the file at `path` for `database`. Returns `None` if it is too corrupt to write.
+    pub(super) fn start(
+        path: &Path,
+        database: &Arc<Database>,
+        settings: &Settings,
+    ) -> io::Result<Option<Self>> {
+        let file = open_or_create(path)?;
+        let access = &database.access;
+        let Settings { cache_bytes, .. } = settings;
+        // The header is read first, because redb would take an empty file for a new one.
+        let opened = access
+            .read_header(&file)
+            .and_then(|_| RowFile::open(Arc::clone(&file), *cache_bytes, Arc::clone(access)))
+            .and_then(|file| Writer::new(file, path, database, settings));
+        let Some(mut writer) = unless_corrupt(opened)? else {
+            let opened =
+                Commit::last(&file, access).and_then(|last| FileView::open(last, *cache_bytes));
+            let (view, sizes) = unless_corrupt(opened)?.unzip();
+            *database.group_sizes.lock() = sizes.unwrap_or_default();
+            database.set_read_only(view);
+            return Ok(None);
+        };
+
+        database.access.is_running.store(true, Ordering::Relaxed);
         let thread = thread::Builder::new().name("jraft-rows".to_owned()).spawn(move || {
             // The groups receive the error from their next call.
             drop(Arc::clone(&writer.database).fail_on_error(|| writer.run()));
-            writer.close();
         })?;
-        Ok(Self { database, thread: Some(thread) })
+        Ok(Some(Self { database: Arc::clone(database), thread: Some(thread) }))
+    }
+}
+
+/// Creates a file without rows. The caller must sync its directory.
+pub(super) fn create_file(path: &Path) -> io::Result<()> {
+    let new_path = path.with_added_extension(NEW_EXTENSION);
+    remove_if_exists(&new_path)?;
+    let access = FileAccess::new(new_path.clone());
+    let file = RowFile::open(open_or_create(&new_path)?, 0, Arc::clone(&access));
+    match file.and_then(|mut file| file.write(&[])) {
+        Ok(()) => fs::rename(new_path, path),
+        Err(_) if access.is_disk_full() => Err(io::ErrorKind::StorageFull.into()),
+        Err(error) => Err(error),
     }
 }
 
@@ -77,15 +120,13 @@ impl Drop for WriterThread {
 struct Writer {
     database: Arc<Database>,
     file: RowFile,
-    dir: PathBuf,
-    location: Location,
-    cache_bytes: u64,
+    path: PathBuf,
+    settings: Settings,
     flushed_at: Instant,
     no_shrink_before: Instant,
     low_on_space_since: Option<Instant>,
     /// The views of earlier flushes that may still be open, oldest first.
     old_views: Vec<OldView>,
-    lock: DirLock,
 }
 
 /// A view of the file that keeps the pages which later flushes replace from being reused.
@@ -96,37 +137,40 @@ struct OldView {
 }
 
 impl Writer {
-    fn open(dir: PathBuf, location: Location, cache_bytes: u64) -> io::Result<Self> {
-        let lock = DirLock::acquire(&dir)?;
-        remove_if_exists(&dir.join(NEW_FILE))?;
-        if !dir.join(FILE).try_exists()? {
-            RowFile::open(open_or_create(&dir.join(NEW_FILE))?, 0, Arc::default())?.write(&[])?;
-            fs::rename(dir.join(NEW_FILE), dir.join(FILE))?;
-        }
-        lock.sync()?;
-
-        let database = Arc::<Database>::default();
-        let file =
-            RowFile::open(open_or_create(&dir.join(FILE))?, cache_bytes, database.access.clone())?;
-        database.access.is_running.store(true, Ordering::Relaxed);
+    fn new(
+        file: RowFile,
+        path: &Path,
+        database: &Arc<Database>,
+        settings: &Settings,
+    ) -> io::Result<Self> {
         let now = Instant::now();
         let mut writer = Self {
-            database,
+            database: Arc::clone(database),
             file,
-            dir,
-            location,
-            cache_bytes,
+            path: path.to_owned(),
+            settings: settings.clone(),
             flushed_at: now,
             no_shrink_before: now,
             low_on_space_since: None,
             old_views: Vec::new(),
-            lock,
         };
         writer.publish()?;
         Ok(writer)
     }
 
+    /// Flushes until the database is closed, or until corruption prevents all writes.
     fn run(&mut self) -> io::Result<()> {
+        if unless_corrupt(self.flush_until_closed())?.is_some() {
+            return Ok(());
+        }
+        // A compaction may have removed the last view. The buffers are valid on top of either one.
+        let commit = self.file.last_commit();
+        let opened = commit.and_then(|commit| FileView::open(commit, self.settings.cache_bytes));
+        self.database.set_read_only(unless_corrupt(opened)?.map(|(view, _)| view));
+        Ok(())
+    }
+
+    fn flush_until_closed(&mut self) -> io::Result<()> {
         loop {
             let is_closing = self.is_closing();
             self.flush_if_due()?;
@@ -147,14 +191,7 @@ impl Writer {
     }
 
     fn disk_space(&self) -> io::Result<DiskSpace> {
-        self.database.access.retry(|| self.location.disk_space())
-    }
-
-    fn close(self) {
-        let view = self.database.state.lock().file.take();
-        drop(view);
-        drop(self.file);
-        *self.database.access.is_closed.write() = true;
+        self.database.access.retry(|| self.settings.location.disk_space())
     }
 
     /// Returns the changes that were written.
@@ -168,11 +205,14 @@ impl Writer {
             return Ok(Vec::new());
         }
 
-        let changes = self.database.start_flush(&mut state);
+        let (mut groups, mut changes) = self.database.start_flush(&mut state);
         let commits = state.commits;
         drop(state);
 
-        self.write(&changes)?;
+        while let Err(position) = self.write(&changes)? {
+            changes.remove(position);
+            self.database.state.lock().stall(groups.remove(position));
+        }
         self.database.state.lock().durable_commits = commits;
         self.flushed_at = Instant::now();
         self.publish()?;
@@ -180,17 +220,17 @@ impl Writer {
     }
 
     /// Writes to the file, and tracks its spare space. A long export or one large flush would
-    /// otherwise leave the disk low on space for good.
-    fn write(&mut self, changes: &[Buffer]) -> io::Result<()> {
+    /// otherwise leave the disk low on space for good. Returns what [`RowFile::try_write`] does.
+    fn write(&mut self, changes: &[Buffer]) -> io::Result<Result<(), usize>> {
         let old_peak_bytes = self.file.peak_bytes;
         let old_file_bytes = self.file_bytes()?;
-        self.file.write(changes)?;
+        let outcome = self.file.try_write(changes)?;
 
         // New rows take up to twice their size, because their pages may be half empty.
         let new_row_bytes = 2 * (self.file.peak_bytes - old_peak_bytes);
         let spare_bytes = self.file.spare_bytes + self.file_bytes()?;
         self.file.spare_bytes = spare_bytes.saturating_sub(old_file_bytes + new_row_bytes);
-        Ok(())
+        Ok(outcome)
     }
 
     /// Estimates the space that old views keep from being reused.
@@ -201,8 +241,7 @@ impl Writer {
     }
 
     fn file_bytes(&self) -> io::Result<u64> {
-        let path = self.dir.join(FILE);
-        Ok(platform::allocated_bytes(&self.database.access.retry(|| path.metadata())?))
+        Ok(platform::allocated_bytes(&self.database.access.retry(|| self.path.metadata())?))
     }
 
     /// Shows the current contents of the file to new views.
@@ -237,11 +276,15 @@ impl Writer {
     }
 
     fn shrink_if_due(&mut self) -> io::Result<()> {
+        // A copy and a compaction need all pages.
+        if self.database.access.is_corrupt() {
+            return Ok(());
+        }
         let RowFile { live_bytes, peak_bytes, spare_bytes, .. } = self.file;
         let deleted_bytes = peak_bytes - live_bytes;
         let unused_bytes = deleted_bytes + spare_bytes;
         let held_bytes = self.held_bytes();
-        self.location.set_reusable_bytes(unused_bytes.saturating_sub(held_bytes));
+        self.settings.location.set_reusable_bytes(unused_bytes.saturating_sub(held_bytes));
         let started_at = Instant::now();
         let space = self.disk_space()?;
         let low_since = self.low_on_space_since.unwrap_or(started_at);
@@ -299,22 +342,19 @@ impl Writer {
     /// Replaces the file, whose size is `file_bytes`, unless the copy fails.
     fn replace_with_copy(&mut self, file_bytes: u64) -> io::Result<()> {
         let access = Arc::clone(&self.database.access);
-        let path = self.dir.join(FILE);
-        let new_path = self.dir.join(NEW_FILE);
+        let new_path = self.path.with_added_extension(NEW_EXTENSION);
         // The descriptor is kept, because the process may have none left after the rename.
         let Ok(new_file) = open_or_create(&new_path) else { return Ok(()) };
         let copy = RowFile::open(Arc::clone(&new_file), COPY_STEP_BYTES as u64, Arc::default());
-        let is_copied = match copy {
-            Ok(copy) => self.copy_to(copy)?,
-            Err(_) => false,
-        };
-        if !is_copied {
-            return access.retry(|| remove_if_exists(&new_path));
+        let is_copied = copy.map_or(Ok(false), |copy| self.copy_to(copy));
+        if !matches!(is_copied, Ok(true)) {
+            let removal = access.retry(|| remove_if_exists(&new_path));
+            return is_copied.and(removal);
         }
 
-        access.retry(|| fs::rename(&new_path, &path))?;
-        self.lock.sync()?;
-        self.file = RowFile::open(new_file, self.cache_bytes, Arc::clone(&access))?;
+        access.retry(|| fs::rename(&new_path, &self.path))?;
+        self.settings.lock.sync()?;
+        self.file = RowFile::open(new_file, self.settings.cache_bytes, Arc::clone(&access))?;
         self.publish()?;
         // The older views hold all of the previous file.
         access.written_bytes.fetch_add(file_bytes, Ordering::Relaxed);
@@ -324,8 +364,7 @@ impl Writer {
     /// Copies the rows in key order, and writes the changes of the meantime to both files. Returns
     /// `false` if it gives up. An error of the copy is no failure of the database.
     fn copy_to(&mut self, mut copy: RowFile) -> io::Result<bool> {
-        // Every key starts with an ASCII character.
-        let mut remaining = Bytes::new()..Bytes::from_static(&[u8::MAX]);
+        let mut remaining = all_keys();
         loop {
             let mut changes = self.flush_if_due()?;
             self.interrupt_oversized_reads()?;
@@ -334,7 +373,8 @@ impl Writer {
             let mut is_last = false;
             while !is_last && step.written_bytes < COPY_STEP_BYTES {
                 let batch =
-                    view.read_batch(&remaining, /* is_reverse */ false, MAX_BATCH_ROWS)?;
+                    view.read_batch(&remaining, /* is_reverse */ false, MAX_BATCH_ROWS);
+                let Some(batch) = unless_corrupt(batch)? else { return Ok(false) };
                 is_last = batch.is_last;
                 for (key, value) in batch.rows {
                     remaining.start = successor(&key);

@@ -85,6 +85,15 @@ impl Location {
         self.directory.files.has_file(&self.group, name)
     }
 
+    /// Returns all groups that have a [directory](Self::dir) beside this one's, whatever their
+    /// store, and whether or not they are running.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn groups(&self) -> io::Result<Vec<GroupId>> {
+        self.directory.files.groups()
+    }
+
     /// Returns the option `database_cache_bytes`, which is for a [shared](Self::shared) database.
     pub fn cache_bytes(&self) -> u64 {
         self.directory.options.database_cache_bytes
