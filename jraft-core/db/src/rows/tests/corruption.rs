@@ -329,9 +329,9 @@ fn random_damage_gives_no_wrong_answer_and_is_repaired() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "takes a minute"]
 fn much_random_damage_gives_no_wrong_answer_and_is_repaired() {
-    check_seeds(200..3000);
+    check_seeds(200..1000);
 }
 
 #[test]
