@@ -52,7 +52,8 @@
 //! the file is known to be corrupt, a command that writes to a bad page fails instead, and so does
 //! one that deletes a row within a page of it. If redb's own tables are corrupt, or the file is
 //! truncated, the commits of all groups may fail. Without the header or the root of the B-tree,
-//! their reads fail too.
+//! their reads fail too. With debug assertions, redb reads all pages at the start, so any page that
+//! is bad by then fails all commits.
 //!
 //! All groups of a corrupt file are repaired, because it cannot be shrunk or trusted again. Each
 //! moves to a new file when its repair starts. The corrupt file is deleted when the last group has
