@@ -92,6 +92,8 @@ impl Database {
         fsyncs.check()?;
         let db = if check_pages_of(&db).is_ok() { Ok(db) } else { connector.writable() };
         let writer = db.and_then(|db| new_writer(db, connector)).map_err(io_error)?;
+        // If the writer has only just turned the log on, the next read creates it.
+        writer.unrestricted(header_table::exists).map_err(io_error)?;
         Ok(Some(Arc::new(Self {
             connector: connector.clone(),
             fsyncs,

@@ -25,6 +25,8 @@ use crate::files::{DirLock, remove_if_exists};
 pub(crate) const DATABASE_FILE: &str = "state.sqlite";
 pub(super) const WAL_FILE: &str = "state.sqlite-wal";
 const WAL_INDEX_FILE: &str = "state.sqlite-shm";
+/// A crash of an older build may have left this file.
+const JOURNAL_FILE: &str = "state.sqlite-journal";
 const REPLACEMENT_FILE: &str = "state.sqlite-import";
 
 /// An incomplete replacement is deleted, so it needs no journal, and writes most pages only once.
@@ -98,6 +100,8 @@ impl Directory {
         };
         header_table::create(&db).map_err(io_error).map_err(not_corruption)?;
         fill(&mut db).map_err(not_corruption)?;
+        // Under its final name, this change would need a rollback journal.
+        db.execute_batch("PRAGMA journal_mode = WAL").map_err(io_error).map_err(not_corruption)?;
         drop(db);
         fsyncs.run(|| handle.sync_all())?;
         Ok(replacement)
@@ -122,8 +126,9 @@ impl Directory {
     }
 
     pub(super) fn delete_wal(&self) -> io::Result<()> {
-        remove_if_exists(&self.path.join(WAL_FILE))?;
-        remove_if_exists(&self.path.join(WAL_INDEX_FILE))?;
+        for name in [WAL_FILE, WAL_INDEX_FILE, JOURNAL_FILE] {
+            remove_if_exists(&self.path.join(name))?;
+        }
         self.lock.sync()
     }
 
