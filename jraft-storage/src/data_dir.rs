@@ -42,10 +42,10 @@ pub const MACHINE_FILE: &str = "machine.json";
 /// newest segment. A corrupt entry in an older one fails the read that finds it, and is repaired
 /// when its group is next opened.
 ///
-/// After a failed write or fsync of the newest segment, every later operation of every group fails.
-/// A full disk and any other failed file operation give [`StorageError::Full`], and can be retried.
-/// Compaction, removal and the copying that frees their space use a reserve, so that they normally
-/// succeed on a full disk.
+/// After a failed fsync of the newest segment, or a write to it that fails for another reason than
+/// a full disk, every later operation of every group fails. Any other failed file operation gives
+/// [`StorageError::Full`], and can be retried. Compaction, removal and the copying that frees their
+/// space use a reserve, so that they normally succeed on a full disk.
 pub struct DataDirEngine(Arc<Engine>);
 
 impl std::fmt::Debug for DataDirEngine {
@@ -146,8 +146,11 @@ impl DataDirEngine {
     ) -> Result<T, StorageError> {
         let Some(mut engine) = Self::existing(disk, path, logger)? else { return Ok(T::default()) };
         let value = call(&mut engine)?;
-        engine.close()?;
-        Ok(value)
+        match engine.close() {
+            // `call` has persisted its changes. The next recovery repeats the rest.
+            Err(error) if error.is_full() => Ok(value),
+            result => result.map(|()| value),
+        }
     }
 
     /// Preallocates and recycles segment files on a worker thread of `env`, concurrently with
@@ -199,6 +202,10 @@ impl LogEngine for DataDirEngine {
             Some(dir) => dir.wal.flush(),
             None => Ok(()),
         }
+    }
+
+    fn can_retry_full_sync(&self) -> bool {
+        true
     }
 
     fn check_files(&mut self) -> Result<(), StorageError> {

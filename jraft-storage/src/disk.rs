@@ -192,6 +192,30 @@ pub trait DiskFile: Send + Sync {
     /// Returns any I/O error. Do not retry: unsynced data may be lost even if a later call
     /// succeeds.
     fn sync_data(&self) -> io::Result<()>;
+    /// Evicts the file's clean pages from the page cache. Directly after an fsync, reads then
+    /// return only what is durable, even if an earlier fsync has failed.
+    ///
+    /// # Errors
+    ///
+    /// Returns any I/O error, and by default [`io::ErrorKind::Unsupported`].
+    fn discard_cache(&self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Makes overwrites of this file, which must be empty, reuse its blocks. They then need no free
+    /// space, unless a snapshot shares the block. Only btrfs has such a setting, which also turns
+    /// off its checksums and compression. By default this does nothing.
+    ///
+    /// # Errors
+    ///
+    /// Returns any I/O error. The file remains usable.
+    fn disable_copy_on_write(&self) -> io::Result<()> {
+        Ok(())
+    }
+    /// Returns whether the file lacks the setting of [`DiskFile::disable_copy_on_write`], on a file
+    /// system that has it. The default is `false`.
+    fn is_copy_on_write(&self) -> bool {
+        false
+    }
     /// Blocks for `delay` before a failed read is retried. By default it returns at once, which
     /// suits a simulated disk.
     fn back_off(&self, _delay: Duration) {}
@@ -358,6 +382,18 @@ impl DiskFile for File {
         Self::sync_data(self)
     }
 
+    fn discard_cache(&self) -> io::Result<()> {
+        platform::discard_cache(self)
+    }
+
+    fn disable_copy_on_write(&self) -> io::Result<()> {
+        platform::disable_copy_on_write(self)
+    }
+
+    fn is_copy_on_write(&self) -> bool {
+        platform::is_copy_on_write(self)
+    }
+
     #[expect(clippy::disallowed_methods, reason = "a real file runs in real time")]
     fn back_off(&self, delay: Duration) {
         std::thread::sleep(delay);
@@ -452,8 +488,8 @@ pub(crate) trait Context<T> {
     fn context(self, operation: &str, path: &Path) -> Result<T, StorageError>;
 
     /// Like `context`, but maps a full disk to the retryable [`StorageError::Full`]. Use it only
-    /// where failure leaves existing data intact: for a file that is still being created, or a
-    /// rename.
+    /// where failure leaves existing data intact: for a file that is still being created, a
+    /// rename, or a write that can be repeated.
     fn context_or_disk_full(self, operation: &str, path: &Path) -> Result<T, StorageError>;
 }
 

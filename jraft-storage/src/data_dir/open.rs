@@ -109,13 +109,11 @@ impl OpenDir {
         persist: fn(&Wal) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         let dirs = std::mem::take(&mut *self.removed_snapshots.lock());
-        persist(&self.wal)?;
-        for dir in &dirs {
-            if let Err(error) = self.snapshots.remove(dir) {
-                // The next call tries again.
-                self.removed_snapshots.lock().extend_from_slice(&dirs);
-                return Err(error);
-            }
+        let delete = |()| dirs.iter().try_for_each(|dir| self.snapshots.remove(dir));
+        if let Err(error) = persist(&self.wal).and_then(delete) {
+            // The next call tries again.
+            self.removed_snapshots.lock().extend(dirs);
+            return Err(error);
         }
         if let Some(databases) = &self.databases {
             databases.delete_destroyed().context("clean", &databases.0)?;

@@ -4,10 +4,13 @@
 //! `jraft-db` use them too. All functions block, and return the errors of the operating system.
 #![allow(clippy::missing_errors_doc, reason = "the module documents them")]
 
+mod copy_on_write;
 #[cfg_attr(unix, path = "unix.rs")]
 #[cfg_attr(windows, path = "windows.rs")]
 mod system;
 
+pub(crate) use copy_on_write::{disable_copy_on_write, is_copy_on_write};
+pub use copy_on_write::{discard_cache, is_mapping_unreliable};
 pub use system::{
     CAN_REPLACE_OPEN_FILE, allocated_bytes, is_in_use, is_out_of_descriptors, open_dir,
     private_dir, private_file, unallocated_bytes,

@@ -53,6 +53,8 @@ pub(super) struct Faults {
     /// Whether the next file sync fails and drops its dirty pages. Set by
     /// `SimDisk::fail_next_sync_and_drop_pages`.
     pub(super) drop_pages_on_next_sync: bool,
+    /// Whether files have btrfs's setting for copy-on-write. It does not affect their writes.
+    pub(super) is_btrfs: bool,
 }
 
 #[derive(Clone, Copy)]

@@ -24,6 +24,8 @@ pub(super) struct File {
     lost_writes: Vec<LostWrite>,
     /// The number of open handles.
     pub(super) handles: usize,
+    /// Set by `DiskFile::disable_copy_on_write`.
+    pub(super) is_overwritten_in_place: bool,
     /// Whether the file is durably unlinked. Such a file exists only while it is open.
     is_durably_unlinked: bool,
 }
@@ -111,6 +113,18 @@ impl File {
             }
             UnsyncedChange::SetLen(_) => LostWrite { op_number, offset: 0, end: u64::MAX },
         }));
+    }
+
+    /// Evicts the clean pages, and with them the writes that a failed sync has dropped.
+    pub(super) fn discard_cache(&mut self) {
+        if self.lost_writes.is_empty() {
+            return;
+        }
+        self.lost_writes.clear();
+        self.written = self.durable.clone();
+        for (_, change) in &self.unsynced {
+            change.apply(&mut self.written);
+        }
     }
 
     /// Simulates a power loss. `survives` decides which unsynced changes are kept.

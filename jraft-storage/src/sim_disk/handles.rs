@@ -182,6 +182,25 @@ impl DiskFile for SimFile {
             Ok(())
         })
     }
+
+    fn discard_cache(&self) -> io::Result<()> {
+        self.disk.lock_if_alive()?.image.modify_file(self.id, |file| file.discard_cache());
+        Ok(())
+    }
+
+    fn disable_copy_on_write(&self) -> io::Result<()> {
+        let state = &mut *self.disk.lock_if_alive()?;
+        if state.faults.is_btrfs && state.image.file(self.id).written.len() == 0 {
+            state.image.modify_file(self.id, |file| file.is_overwritten_in_place = true);
+        }
+        Ok(())
+    }
+
+    fn is_copy_on_write(&self) -> bool {
+        self.disk.lock_if_alive().is_ok_and(|state| {
+            state.faults.is_btrfs && !state.image.file(self.id).is_overwritten_in_place
+        })
+    }
 }
 
 impl Drop for SimFile {

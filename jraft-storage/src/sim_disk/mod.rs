@@ -133,6 +133,12 @@ impl SimDisk {
         copy
     }
 
+    /// Makes all files copy-on-write, except for later ones that disable it.
+    #[cfg(test)]
+    pub(crate) fn convert_to_btrfs(&self) {
+        self.state.lock().faults.is_btrfs = true;
+    }
+
     /// Returns the sequence number of the last mutating operation, or 0 if there was none.
     ///
     /// Operations are numbered consecutively, and a crash does not reset the numbering. Syncs are

@@ -19,7 +19,7 @@ use super::end::{END, EndFile, EndRecord};
 use super::file_cache::FileCache;
 use super::format::{DATA_START, Position};
 use super::groups::Groups;
-use super::listing::Listing;
+use super::listing::{Listing, Source};
 use super::maintenance::Maintenance;
 use super::names::{GROUPS, Names, NamesFile};
 use super::pool::Pool;
@@ -36,8 +36,8 @@ use crate::snapshot::SnapshotDirs;
 
 /// The write-ahead log of a data directory.
 ///
-/// After a failed write or fsync of the active segment, every later operation fails. An operation
-/// that returns [`StorageError::Full`] can be retried.
+/// An operation that returns [`StorageError::Full`] can be retried. After a failed fsync of the
+/// active segment, or a write to it that fails for another reason, every later operation fails.
 pub(crate) struct Wal {
     disk: Arc<dyn Disk>,
     writer: Arc<Mutex<Writer>>,
@@ -165,6 +165,31 @@ impl Wal {
         log: Logger,
     ) -> Result<Self, StorageError> {
         let options = validate_options(options)?;
+        let open = |source| {
+            Self::open_from(
+                source,
+                Arc::clone(&disk),
+                dir,
+                directory_id,
+                options.clone(),
+                log.clone(),
+            )
+        };
+        match open(Source::PageCache) {
+            // On a copy-on-write file system, writing the end of the log again needs free space.
+            Err(error) if error.is_full() => open(Source::Disk),
+            result => result,
+        }
+    }
+
+    fn open_from(
+        source: Source,
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        directory_id: u64,
+        options: WalOptions,
+        log: Logger,
+    ) -> Result<Self, StorageError> {
         let log_dir = dir.join(LOG);
         // `END` is outside of `log/`, so that it also reveals an old copy of that directory.
         let (end_file, end_state) =
@@ -173,8 +198,11 @@ impl Wal {
         let names_file = NamesFile::new(Arc::clone(&disk), dir, directory_id);
         let names = names_file.read()?;
         let files = Arc::new(FileCache::new(Arc::clone(&disk)));
-        let listing = Listing::read(&files, &log_dir, directory_id, &options)?;
-        let Recovery { replay, segments, spares, data_loss } =
+        let mut listing = Listing::read(&files, &log_dir, directory_id, &options)?;
+        if source == Source::Disk {
+            listing.discard_cache()?;
+        }
+        let Recovery { replay, segments, spares, torn_tail, data_loss } =
             recover(&files, listing, &options, &end_file, end_state, names.as_ref(), &log)?;
         let end = replay.end();
         end_file.advance(end);
@@ -202,6 +230,7 @@ impl Wal {
             names_file,
             log.clone(),
         );
+        writer.erase_before_next_write(torn_tail);
         if data_loss.is_some() {
             writer.sync_with_changed_groups()?;
             for number in salvaged_removals {
@@ -248,7 +277,8 @@ impl Wal {
         initial_meta: &[u8],
     ) -> Result<OpenedLog, StorageError> {
         let writer = &mut *self.writer.lock();
-        let group = match self.closed_group(name)? {
+        let stored = self.closed_group(name)?;
+        let group = match stored {
             Some(number) => number,
             None => writer.create_group(name, self.disk.unique_id().max(1), initial_meta)?,
         };
@@ -270,8 +300,11 @@ impl Wal {
             shared: Arc::clone(&self.shared),
             group,
         });
-        let opened = OpenedLog::new(storage, Arc::new(reader), recovered?);
+        let mut opened = OpenedLog::new(storage, Arc::new(reader), recovered?);
+        let is_intact = !may_be_corrupt && opened.recovered.data_loss.is_none();
         if let Some(group) = self.shared.lock().groups.by_number.get_mut(&group) {
+            opened.is_durable = stored.is_some() && is_intact && !group.was_opened;
+            group.was_opened = true;
             group.is_open = true;
             group.needs_verification = false;
         }
@@ -334,7 +367,7 @@ impl Wal {
             || state.groups.have_names_changed
             || !state.groups.changed.is_empty();
         drop(state);
-        if has_records {
+        if has_records || writer.has_rejected_batch() {
             ignore_full(writer.sync_with_changed_groups())?;
         }
         writer.check_space(/* retry */ true)?;

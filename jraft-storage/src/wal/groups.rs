@@ -33,6 +33,8 @@ pub(super) struct Group {
     pub(super) index: GroupIndex,
     /// Whether the group's `LogStorage` exists.
     pub(super) is_open: bool,
+    /// Whether the group has been opened since recovery.
+    pub(super) was_opened: bool,
     /// Whether to verify all entries when the group is next opened, even if it is not suspect.
     pub(super) needs_verification: bool,
 }
@@ -165,7 +167,8 @@ impl Groups {
         }
         self.next_number = self.next_number.max(number + 1);
         self.numbers.insert(state.name.clone(), number);
-        let group = Group { state, index, is_open: false, needs_verification: false };
+        let group =
+            Group { state, index, is_open: false, was_opened: false, needs_verification: false };
         let replaced = self.by_number.insert(number, group);
         assert!(replaced.is_none(), "two groups must not have the same number");
         self.have_names_changed = true;

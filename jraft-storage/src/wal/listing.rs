@@ -24,6 +24,17 @@ pub(super) struct Listing {
     pub(super) spares: Vec<PathBuf>,
     /// The files that an earlier repair has set aside.
     pub(super) set_aside: Vec<PathBuf>,
+    pub(super) source: Source,
+}
+
+/// Where the content of the segments is read from.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Source {
+    /// It may include writes that a failed fsync has left out.
+    #[default]
+    PageCache,
+    /// All of it is durable.
+    Disk,
 }
 
 impl Listing {
@@ -64,6 +75,15 @@ impl Listing {
             }
         }
         Ok(listing)
+    }
+
+    /// Makes [`Source::Disk`] the source.
+    pub(super) fn discard_cache(&mut self) -> Result<(), StorageError> {
+        for segment in &self.segments {
+            segment.sync_and_discard_cache()?;
+        }
+        self.source = Source::Disk;
+        Ok(())
     }
 
     /// Returns the path of segment `sequence`, which need not exist.

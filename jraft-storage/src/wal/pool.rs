@@ -485,7 +485,7 @@ impl Pool {
     fn fill(&self, spare_files: &mut SpareFiles, end: u64) -> Result<(), StorageError> {
         if spare_files.partial.is_none() {
             let path = self.new_spare_path(spare_files);
-            let file = self.disk.create(&path).context_or_disk_full("create", &path)?;
+            let file = create_spare(&*self.disk, &path).context_or_disk_full("create", &path)?;
             spare_files.partial = Some(PartialFile { path, file, filled_bytes: 0 });
         }
         let partial = spare_files.partial.as_mut().expect("partial file exists");
@@ -542,14 +542,15 @@ impl Pool {
     }
 
     /// Recycles `segment` as a spare, unless it is preserved. Deletes it instead if its size
-    /// differs from the configured segment size, or if the files exceed their limit and enough
-    /// others are available.
+    /// differs from the configured segment size, if its overwrites need free space, or if the files
+    /// exceed their limit and enough others are available.
     fn retire(&self, spare_files: &mut SpareFiles, segment: &Segment) -> Result<(), StorageError> {
         let active_sequence = self.ready.lock().active_sequence;
         assert_ne!(segment.sequence(), active_sequence, "the active segment must not be retired");
 
         // The file may have been truncated. Failing to open it must not stop the log.
         let size = segment.size().unwrap_or(segment.header.file_size);
+        let is_copy_on_write = segment.file().is_ok_and(|file| file.is_copy_on_write());
         let is_wanted = {
             let ready = self.ready.lock();
             ready.available_files(spare_files) < ready.min_unused_files
@@ -558,7 +559,7 @@ impl Pool {
         if segment.is_preserved() && self.set_aside_count()? < MAX_SET_ASIDE {
             let path = set_aside_path(&segment.path);
             retire_segment(&self.file_cache, &self.dir, segment, Some(&path))?;
-        } else if size == self.options.segment_bytes && is_wanted {
+        } else if size == self.options.segment_bytes && is_wanted && !is_copy_on_write {
             let path = self.new_spare_path(spare_files);
             retire_segment(&self.file_cache, &self.dir, segment, Some(&path))?;
             spare_files.spares.push(Spare { path, zeroed: false });
@@ -651,6 +652,14 @@ pub(super) fn check_spare(
     }
     disk.remove(&path).context("remove", &path)?;
     Ok(None)
+}
+
+/// Creates an empty file that will become a segment.
+pub(super) fn create_spare(disk: &dyn Disk, path: &Path) -> std::io::Result<Arc<dyn DiskFile>> {
+    let file = disk.create(path)?;
+    // Zoned btrfs refuses. The log then works, but cannot persist a vote on a full disk.
+    drop(file.disable_copy_on_write());
+    Ok(file)
 }
 
 /// Writes and fsyncs zeros, which allocates the file's blocks in advance. With a sparse file, each

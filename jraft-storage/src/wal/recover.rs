@@ -5,6 +5,7 @@
 //! `crash_during_repair_keeps_loss_and_prefix` checks this.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -15,9 +16,11 @@ use super::WalOptions;
 use super::end::{EndFile, EndRecord, EndState};
 use super::file_cache::FileCache;
 use super::format::{DATA_START, Position};
-use super::listing::{Listing, PARTIAL_COPY_NAME};
+use super::listing::{Listing, PARTIAL_COPY_NAME, Source};
 use super::names::{GROUPS, Names};
-use super::pool::{ZEROS, min_unused_files, new_spare_path, retire_segment, write_zeros};
+use super::pool::{
+    ZEROS, create_spare, min_unused_files, new_spare_path, retire_segment, write_zeros,
+};
 use super::replay::Replay;
 use super::scan::{SegmentReader, TailScan};
 use super::segment::{Segment, set_aside_path};
@@ -32,6 +35,8 @@ pub(super) struct Recovery {
     pub(super) segments: VecDeque<Arc<Segment>>,
     /// Files that are not part of the log and can be reused as segments.
     pub(super) spares: Vec<PathBuf>,
+    /// The bytes after the end of the log that must be erased before it is written again.
+    pub(super) torn_tail: Option<Range<u64>>,
     /// Describes a loss that may affect any group. It stays in `END` until the caller clears it.
     pub(super) data_loss: Option<String>,
 }
@@ -86,15 +91,19 @@ pub(super) fn recover(
         repair.set_aside_newest_segments(options.segment_bytes)?;
     }
     repair.remove_segments_with_invalid_header(data_loss.is_some())?;
-    repair.zero_tail(&tail, is_corrupt)?;
+    let torn_tail = repair.zero_tail(&tail, is_corrupt)?;
     repair.retire_segments_after(replay.segment.sequence(), options.segment_bytes)?;
     repair.remove_excess_spares(options)?;
-    repair.persist_tail()?;
+    if repair.listing.source == Source::PageCache {
+        repair.rewrite_tail()?;
+    }
+    repair.sync_dir()?;
+    replay.segment.file()?.sync_data().context("fsync", &replay.segment.path)?;
 
     let Listing { segments, spares, .. } = repair.listing;
     info!(log, "log recovered"; "segments" => segments.len(), "end" => %replay.end(),
         "groups" => replay.groups.by_number.len());
-    Ok(Recovery { replay, segments: segments.into(), spares, data_loss })
+    Ok(Recovery { replay, segments: segments.into(), spares, torn_tail, data_loss })
 }
 
 /// Fails if a stored group could be mistaken for a new one. `unbounded_loss` is a data loss for all
@@ -141,7 +150,7 @@ impl Repair<'_> {
 
     fn create_spare_unless_full(&mut self, bytes: u64) -> Result<(), StorageError> {
         let path = new_spare_path(&self.listing.dir, &self.listing.spares);
-        let result = self.disk.create(&path).and_then(|file| write_zeros(&*file, 0, bytes));
+        let result = create_spare(self.disk, &path).and_then(|file| write_zeros(&*file, 0, bytes));
         match result.context_or_disk_full("preallocate", &path) {
             Ok(()) => self.listing.spares.push(path),
             // The file does not exist if its creation failed.
@@ -204,8 +213,12 @@ impl Repair<'_> {
     }
 
     /// Overwrites with zeros whatever follows the intact log in its segment, and restores the size
-    /// of a truncated file.
-    fn zero_tail(&self, tail: &TailScan, is_corrupt: bool) -> Result<(), StorageError> {
+    /// of a truncated file. Returns the range of a torn tail if the disk is too full for that.
+    fn zero_tail(
+        &self,
+        tail: &TailScan,
+        is_corrupt: bool,
+    ) -> Result<Option<Range<u64>>, StorageError> {
         let kept = self.kept;
         let segment = &kept.segment;
         // A segment file was either zero-filled at creation (`header.zeroed`) or recycled. A
@@ -215,19 +228,18 @@ impl Repair<'_> {
         let is_recycled = !segment.header.zeroed;
         let end = if is_recycled { tail.batches_end } else { tail.nonzero_bytes_end };
         let size = segment.size()?;
-        let file = segment.file()?;
-        for range in [kept.offset..end.min(size), size..segment.header.file_size] {
-            for offset in range.clone().step_by(ZEROS.len()) {
-                let zeros = &ZEROS[..(range.end - offset).min(ZEROS.len() as u64) as usize];
-                file.write_at(offset, zeros).context_or_disk_full("write", &segment.path)?;
-            }
-        }
+        let torn_tail = kept.offset..end.min(size);
+        let unerased = match segment.erase(torn_tail.clone()) {
+            Err(error) if error.is_full() && !is_corrupt => Some(torn_tail),
+            result => result.map(|()| None)?,
+        };
+        segment.erase(size..segment.header.file_size)?;
         if end > kept.offset && !is_corrupt {
             warn!(self.log, "discarded torn tail of the log, which was never durable";
                 "file" => %segment.path.display(), "offset" => kept.offset,
                 "bytes" => end - kept.offset);
         }
-        Ok(())
+        Ok(unerased)
     }
 
     /// Removes and returns the newest segment, if it is after both `last` and the intact log.
@@ -238,13 +250,18 @@ impl Repair<'_> {
 
     /// Retires (removes from the log) the segments after `last`. Each of them was either prepared
     /// in advance and never used, or its first batch is torn. Those of the configured size become
-    /// spares, and the others are deleted.
+    /// spares, unless there is no space for the new name. The others are deleted.
     fn retire_segments_after(&mut self, last: u64, segment_bytes: u64) -> Result<(), StorageError> {
         while let Some(segment) = self.pop_segment_after(last) {
             let Listing { dir, spares, .. } = &mut self.listing;
             let spare = (segment.size()? == segment_bytes).then(|| new_spare_path(dir, spares));
-            retire_segment(self.files, dir, &segment, spare.as_deref())?;
-            spares.extend(spare);
+            match retire_segment(self.files, dir, &segment, spare.as_deref()) {
+                Ok(()) => spares.extend(spare),
+                Err(error) if error.is_full() => {
+                    retire_segment(self.files, dir, &segment, /* spare */ None)?;
+                }
+                Err(error) => return Err(error),
+            }
         }
         Ok(())
     }
@@ -262,10 +279,9 @@ impl Repair<'_> {
         Ok(())
     }
 
-    /// Persists everything that was replayed. The bytes after the last durable watermark are
-    /// written again first: if an fsync failed before the restart, the kernel has marked their
-    /// pages as clean, and another fsync alone would skip them.
-    fn persist_tail(&self) -> Result<(), StorageError> {
+    /// Writes the bytes after the last durable watermark again. If an fsync failed before the
+    /// restart, the kernel has marked their pages as clean, and another fsync would skip them.
+    fn rewrite_tail(&self) -> Result<(), StorageError> {
         let kept = self.kept;
         let segment = &kept.segment;
         let file = segment.file()?;
@@ -275,9 +291,8 @@ impl Repair<'_> {
             // `Segment::read_at` would replace a page that has become unreadable since the replay.
             let mut bytes = vec![0; ZEROS.len().min((kept.offset - offset) as usize)];
             file.read_at(offset, &mut bytes).context("read", &segment.path)?;
-            file.write_at(offset, &bytes).context("write", &segment.path)?;
+            file.write_at(offset, &bytes).context_or_disk_full("write", &segment.path)?;
         }
-        self.sync_dir()?;
-        file.sync_data().context("fsync", &segment.path)
+        Ok(())
     }
 }

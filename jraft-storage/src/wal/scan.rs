@@ -2,6 +2,7 @@
 //! point where replay stopped.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use jraft_spi::storage::StorageError;
@@ -120,6 +121,22 @@ impl SegmentReader {
             // have been acknowledged.
             Err(unsupported) => Err(record_error(&segment.path, offset, None, None, unsupported)),
         }
+    }
+
+    /// Returns whether `range` consists of intact, consecutive batches.
+    pub(super) fn has_intact_batches(&mut self, range: Range<u64>) -> Result<bool, StorageError> {
+        let Some(first) = self.find_header(range.start)? else { return Ok(false) };
+        let mut offset = range.start;
+        let mut chain = first.chain_before;
+        while offset < range.end {
+            let Ok(batch) = self.read_batch(offset, chain)? else { return Ok(false) };
+            if batch.records.iter().any(|(_, body)| body.is_none()) {
+                return Ok(false);
+            }
+            offset = batch.header.end();
+            chain = batch.header.chain_after;
+        }
+        Ok(true)
     }
 
     /// Returns the first valid batch header at or after `start`, which must be aligned.

@@ -1,6 +1,7 @@
 //! Segment files: naming, header validation and file access.
 
 use std::fmt;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -12,6 +13,7 @@ use super::file_cache::FileCache;
 use super::format::{
     BATCH_HEADER_BYTES, DATA_START, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader,
 };
+use super::pool::ZEROS;
 use super::record::RecordError;
 use crate::disk::{Context, DiskFile, check_exists, read_or_fill, read_or_fill_pages};
 
@@ -126,6 +128,23 @@ impl Segment {
     /// truncated.
     pub(super) fn size(&self) -> Result<u64, StorageError> {
         self.file()?.size().context("stat", &self.path)
+    }
+
+    /// Fsyncs the file, and makes later reads fetch it from the disk.
+    pub(super) fn sync_and_discard_cache(&self) -> Result<(), StorageError> {
+        let file = self.file()?;
+        file.sync_data().context("fsync", &self.path)?;
+        file.discard_cache().context("verify, on a full disk, the last writes to", &self.path)
+    }
+
+    /// Overwrites `range` with zeros, without an fsync.
+    pub(super) fn erase(&self, range: Range<u64>) -> Result<(), StorageError> {
+        let file = self.file()?;
+        for offset in range.clone().step_by(ZEROS.len()) {
+            let zeros = &ZEROS[..(range.end - offset).min(ZEROS.len() as u64) as usize];
+            file.write_at(offset, zeros).context_or_disk_full("write", &self.path)?;
+        }
+        Ok(())
     }
 
     /// Keeps the file for inspection when the segment is retired.

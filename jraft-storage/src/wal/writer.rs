@@ -1,6 +1,11 @@
 //! The write path: buffers records, writes and fsyncs batches, and starts and releases segments.
+//!
+//! On a copy-on-write file system, even a write to a preallocated segment can find the disk full.
+//! The writer then keeps the batch, and writes it to the same offset before any other. Nothing in
+//! it counts as durable until then. The tests in `tests/copy_on_write.rs` check this.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,8 +20,9 @@ use super::index::GroupIndex;
 use super::names::NamesFile;
 use super::pool::Pool;
 use super::record::{Header, Kind, RECORD_HEADER_BYTES, check_entry_size, entry_length};
+use super::scan::SegmentReader;
 use super::segment::Segment;
-use super::shared::{Priority, Shared, State, max_pending_bytes};
+use super::shared::{Priority, SealedBatch, Shared, State, max_pending_bytes};
 use crate::disk::Context;
 
 /// The single writer of a log.
@@ -37,6 +43,10 @@ pub(super) struct Writer {
     written: Position,
     /// Everything before this position has been fsynced.
     durable: Position,
+    /// The batch at `written`, if its write has failed for lack of space.
+    rejected_batch: Option<SealedBatch>,
+    /// The bytes after `written` that recovery had no space to erase.
+    torn_tail: Option<Range<u64>>,
     end_file: Arc<EndFile>,
     /// The newest segment that is known to be durably recorded in `end_file`.
     segment_in_end_file: u64,
@@ -80,6 +90,8 @@ impl Writer {
             used_bytes,
             written: end,
             durable: end,
+            rejected_batch: None,
+            torn_tail: None,
             end_file,
             segment_in_end_file: end.segment,
             names_file,
@@ -91,6 +103,11 @@ impl Writer {
             sync_count: 0,
             log,
         }
+    }
+
+    /// Takes over the torn tail that recovery has left, if any.
+    pub(super) fn erase_before_next_write(&mut self, torn_tail: Option<Range<u64>>) {
+        self.torn_tail = torn_tail;
     }
 
     /// Adds a group with an empty log, and returns its number.
@@ -224,7 +241,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes and fsyncs all buffered records.
+    /// Writes and fsyncs all buffered records. After [`StorageError::Full`], they remain buffered.
     pub(super) fn sync(&mut self) -> Result<(), StorageError> {
         self.run_unless_failed(Self::write_and_sync)?;
         self.update_names_file();
@@ -288,7 +305,10 @@ impl Writer {
         if std::mem::take(&mut self.may_release) {
             // The previous segment is kept, so that the groups are known if the active one is lost.
             let first_kept = self.written.segment - 1;
-            self.run_unless_failed(|writer| writer.release_segments_before(first_kept))?;
+            let result =
+                self.run_unless_failed(|writer| writer.release_segments_before(first_kept));
+            self.may_release |= result.is_err();
+            ignore_full(result.map(drop))?;
         }
         let new_bytes = std::mem::take(&mut self.unreported_bytes);
         self.pool.record_write_progress(self.written.offset, new_bytes, &self.shared.lock().groups);
@@ -332,11 +352,14 @@ impl Writer {
 
     /// Syncs, and records the end of the log in `END`. If the last entries are later damaged,
     /// recovery therefore reports a data loss instead of discarding them as a torn write.
+    ///
+    /// Returns [`StorageError::Full`] if buffered records are lost for lack of space.
     pub(super) fn close(&mut self) -> Result<(), StorageError> {
-        ignore_full(self.sync_with_changed_groups())?;
+        let result = self.sync();
+        ignore_full(result.clone().and_then(|()| self.sync_with_changed_groups()))?;
         self.end_file.try_write_both_slots();
         self.shared.lock().failure = Some(StorageError::Other("the log is closed".into()));
-        Ok(())
+        result
     }
 
     pub(super) fn sync_count(&self) -> u64 {
@@ -361,7 +384,9 @@ impl Writer {
 
     /// Returns whether every record that was buffered has been written and fsynced.
     fn is_all_durable(&self, state: &State) -> bool {
-        state.tail.pending_bytes() == 0 && self.durable == self.written
+        state.tail.pending_bytes() == 0
+            && !self.has_rejected_batch()
+            && self.durable == self.written
     }
 
     fn write_and_sync(&mut self) -> Result<(), StorageError> {
@@ -369,8 +394,11 @@ impl Writer {
         self.sync_written()
     }
 
-    /// Writes the pending records as one batch.
+    /// Writes the rejected batch, if there is one, and then the pending records as one batch.
     fn write_batch(&mut self) -> Result<(), StorageError> {
+        if let Some(batch) = self.rejected_batch.take() {
+            self.write_sealed(batch)?;
+        }
         let batch = {
             let state = &mut *self.shared.lock();
             assert!(state.failure.is_none(), "a failed or closed log must not be written");
@@ -378,17 +406,56 @@ impl Writer {
             self.may_release |= buffer_releases(state, &mut self.listed_segments);
             state.tail.seal(self.durable)
         };
-        let Some(batch) = batch else { return Ok(()) };
-        assert_eq!(batch.offset, self.written.offset, "a batch must start where the last one ends");
+        batch.map_or(Ok(()), |batch| self.write_sealed(batch))
+    }
 
-        self.active
-            .file()?
-            .write_at(batch.offset, &batch.bytes)
-            .context("write", &self.active.path)?;
+    fn write_sealed(&mut self, batch: SealedBatch) -> Result<(), StorageError> {
+        assert_eq!(batch.offset, self.written.offset, "a batch must start where the last one ends");
+        let result = self.erase_torn_tail().and_then(|()| {
+            let result = self.active.file()?.write_at(batch.offset, &batch.bytes);
+            result.context_or_disk_full("write", &self.active.path)
+        });
+        if let Err(error) = result {
+            self.rejected_batch = Some(batch);
+            if error.is_full() {
+                self.verify_unsynced_batches()?;
+            }
+            return Err(error);
+        }
         self.written.offset = batch.end();
         self.unreported_bytes += batch.bytes.len() as u64;
         self.shared.lock().tail.finish_write(batch);
         Ok(())
+    }
+
+    /// Durably erases the torn tail, so that no later recovery finds it after a shorter batch.
+    fn erase_torn_tail(&mut self) -> Result<(), StorageError> {
+        let Some(range) = self.torn_tail.clone() else { return Ok(()) };
+        self.active.erase(range)?;
+        self.active.file()?.sync_data().context("fsync", &self.active.path)?;
+        self.torn_tail = None;
+        Ok(())
+    }
+
+    /// Makes the batches before a rejected one durable, and reads them back from the disk. On NFS,
+    /// a write can return the error of an earlier one, which the next fsync then does not report.
+    fn verify_unsynced_batches(&mut self) -> Result<(), StorageError> {
+        let start = self.durable.max(Position::new(self.written.segment, DATA_START));
+        if start == self.written {
+            return Ok(());
+        }
+        self.active.sync_and_discard_cache()?;
+        let mut reader = SegmentReader::new(Arc::clone(&self.active));
+        if !reader.has_intact_batches(start.offset..self.written.offset)? {
+            let path = self.active.path.display();
+            return Err(StorageError::Other(format!("the full disk has lost a write to {path}")));
+        }
+        self.sync_written()
+    }
+
+    /// Returns whether a batch is waiting for disk space.
+    pub(super) const fn has_rejected_batch(&self) -> bool {
+        self.rejected_batch.is_some()
     }
 
     fn sync_written(&mut self) -> Result<(), StorageError> {
@@ -483,6 +550,8 @@ impl Writer {
         segments > 2 && (groups > 1 || self.is_fragmented())
     }
 
+    /// A rejected batch does not count. The leaders would transfer their leadership at once, even
+    /// to a member that has yet to find its own disk full, and that cannot persist a vote.
     pub(super) const fn is_low_on_space(&self) -> bool {
         self.is_low_on_space
     }
@@ -526,6 +595,7 @@ impl Writer {
     /// index of the previous segment.
     fn start_segment(&mut self, record_bytes: usize) -> Result<(), StorageError> {
         // Recovery scans only the newest segment, so the previous one must be durable first.
+        self.erase_torn_tail()?;
         self.write_and_sync()?;
         let state = self.shared.lock();
         assert!(self.is_all_durable(&state), "a segment must be durable before the next starts");

@@ -186,8 +186,11 @@ impl ArmedFaults {
                 }
                 None => Injection::None,
             },
-            Op::Write(..) if std::mem::take(&mut self.fail_write) => {
-                Injection::Failure("write error", HookAction::Fail(ErrorKind::StorageFull))
+            Op::Write(path, ..) if std::mem::take(&mut self.fail_write) => {
+                // This fault must stop the log, which would repeat a write to a full disk.
+                let is_segment = path.extension().is_some_and(|kind| kind == "wal");
+                let kind = if is_segment { ErrorKind::Other } else { ErrorKind::StorageFull };
+                Injection::Failure("write error", HookAction::Fail(kind))
             }
             _ => Injection::None,
         };

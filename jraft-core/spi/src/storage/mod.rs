@@ -48,8 +48,9 @@ pub enum StorageError {
     /// its entries, which `appended` counts. The methods of [`LogStorage`] and [`RaftMetaStorage`]
     /// may return this error only if they can guarantee that. Otherwise they must return another.
     ///
-    /// The only other methods that may return `Full` are [`LogReader::read`], and those that create
-    /// a snapshot. The existing snapshots are then unchanged, and the incomplete one is discarded.
+    /// `Full` may also come from [`LogReader::read`], from a sync
+    /// [if the engine says so](LogEngine::can_retry_full_sync), and from the methods that create a
+    /// snapshot. The existing snapshots are then unchanged, and the incomplete one is discarded.
     #[error("{}", describe_full(dir, error))]
     Full {
         /// The directory on the full disk.
@@ -254,6 +255,15 @@ pub trait LogEngine: Send + 'static {
         Ok(())
     }
 
+    /// Returns whether [`sync`](Self::sync) and [`flush`](Self::flush) can be repeated after
+    /// [`StorageError::Full`]. The default is `false`, which makes that error fatal.
+    ///
+    /// An engine that returns `true` must keep the writes in memory, and report `Full` before
+    /// `sync` returns. It must never report a failed fsync as `Full`.
+    fn can_retry_full_sync(&self) -> bool {
+        false
+    }
+
     /// Checks that the open files have not been deleted. Writes to a deleted file are lost when it
     /// is closed. Called every few seconds.
     ///
@@ -398,6 +408,9 @@ pub struct OpenedLog {
     pub reader: Arc<dyn LogReader>,
     /// A summary of the recovered entries.
     pub recovered: Recovered,
+    /// Whether the group and its recovered state are already durable. The node then starts even if
+    /// the next sync [must wait for space](LogEngine::can_retry_full_sync). The default is `false`.
+    pub is_durable: bool,
 }
 
 impl fmt::Debug for OpenedLog {
@@ -413,7 +426,7 @@ impl OpenedLog {
         reader: Arc<dyn LogReader>,
         recovered: Recovered,
     ) -> Self {
-        Self { storage, reader, recovered }
+        Self { storage, reader, recovered, is_durable: false }
     }
 }
 

@@ -45,6 +45,8 @@ pub(crate) struct OpenedGroup {
     pub(crate) recovered: Recovered,
     /// `None` if the metadata is missing or lost.
     pub(crate) meta: Option<RaftMeta>,
+    /// See `OpenedLog::is_durable`.
+    is_durable: bool,
 }
 
 /// Receives the result of a command.

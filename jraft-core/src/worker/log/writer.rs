@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 
 use jraft_consensus::effect::{LogChange, Write};
 use jraft_consensus::event::Event;
@@ -13,12 +13,13 @@ use jraft_consensus::ids::WriteId;
 use jraft_consensus::log::{LogBudget, LogShare};
 use jraft_spi::env::{Clock, Env, SpawnTarget};
 use jraft_spi::sim::threshold;
-use jraft_spi::storage::{LogEngine, LogStorage, RaftMeta, StorageError, SyncCallback};
+use jraft_spi::storage::{LogEngine, LogStorage, RaftMeta, StorageError};
 use jraft_spi::{GroupId, LogIndex, sim_point};
 use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
-use super::{Command, LogThread, QueuedWrite, Reply, closed_error};
+use self::sync::{SyncFailures, Unsynced};
+use super::{Command, LogThread, QueuedWrite, closed_error};
 use crate::sync::Mutex;
 use crate::worker::thread::Worker;
 use crate::worker::{Inbox, storage_error_status};
@@ -26,13 +27,6 @@ use crate::worker::{Inbox, storage_error_status};
 /// Once this many payload bytes are unsynced, an fsync starts without waiting for the end of the
 /// batch. This bounds the latency of a large batch.
 const SYNC_BYTES: usize = 4 << 20;
-
-/// Converts a disk-full error from an fsync into a fatal error. A write that fails because the disk
-/// is full can be retried. A failed fsync cannot, because the contents of the disk are then
-/// unknown.
-fn into_fatal(error: StorageError) -> StorageError {
-    if error.is_full() { StorageError::Other(error.to_string()) } else { error }
-}
 
 impl LogThread {
     /// Starts the log worker for `engine`. The worker runs on its own thread, or on the event loop
@@ -103,21 +97,6 @@ impl Group {
     }
 }
 
-/// What the next fsync or flush will cover.
-#[derive(Default)]
-struct Unsynced {
-    /// The slots of the groups that wrote.
-    slots: Vec<u64>,
-    /// The payload bytes of their entries.
-    bytes: usize,
-    /// Whether one of these groups has the `sync` option.
-    requires_fsync: bool,
-    /// Whether one of the writes saves metadata, which requires an fsync regardless of that option.
-    has_meta: bool,
-    /// Responses to commands, which are sent after an fsync.
-    replies: Vec<SyncCallback>,
-}
-
 struct LogWorker {
     handle: Arc<LogThread>,
     engine: Box<dyn LogEngine>,
@@ -140,11 +119,9 @@ struct LogWorker {
     maintenance_rounds: u64,
     /// The number of fsyncs in flight that cover a metadata save.
     meta_syncs_in_flight: Arc<AtomicUsize>,
-    /// The first fatal error. Once it is set, the worker calls no engine method except `close`.
-    /// Shared with the completion callbacks of asynchronous fsyncs. See the test
-    /// `failed_engine_is_not_synced`.
-    fatal_error: Arc<Mutex<Option<StorageError>>>,
-    /// Whether the nodes were notified of `fatal_error`.
+    /// Shared with the completion callbacks of fsyncs.
+    failures: Arc<Mutex<SyncFailures>>,
+    /// Whether the nodes were notified of the fatal error.
     failure_reported: bool,
     /// Declared last, so that it is dropped after the engine. See [`LogThread::start`].
     _loop_owner: Box<dyn Send>,
@@ -157,11 +134,12 @@ impl Worker for LogWorker {
         match command {
             Command::Open(group, reply) => {
                 let result = self.open(group);
-                self.reply_when_durable(reply, result);
+                let is_durable = result.as_ref().is_ok_and(|opened| opened.is_durable);
+                self.reply_after_sync(reply, result, is_durable);
             }
             Command::RecordDataLoss { slot, meta, reply } => {
                 let result = self.record_data_loss(slot, &meta);
-                self.reply_when_durable(reply, result);
+                self.reply_after_sync(reply, result, /* is_durable */ false);
             }
             Command::Attach { slot, inbox } => self.attach(slot, inbox),
             Command::Write(batch) => {
@@ -180,7 +158,7 @@ impl Worker for LogWorker {
             Command::CloseGroup { slot, closed } => self.closing.push((slot, closed)),
             Command::Remove(group, reply) => {
                 let result = self.remove(&group);
-                self.reply_when_durable(reply, result);
+                self.reply_after_sync(reply, result, /* is_durable */ false);
             }
             #[cfg(feature = "wal")]
             Command::ListGroups(reply) => {
@@ -226,7 +204,7 @@ impl LogWorker {
             is_low_on_space: false,
             maintenance_rounds: 0,
             meta_syncs_in_flight: Arc::default(),
-            fatal_error: Arc::default(),
+            failures: Arc::default(),
             failure_reported: false,
             _loop_owner: Box::new(()),
         }
@@ -372,105 +350,8 @@ impl LogWorker {
         Ok(())
     }
 
-    /// Sends an error at once, and any other result after the next fsync.
-    fn reply_when_durable<T>(&mut self, reply: Reply<T>, result: Result<T, StorageError>)
-    where
-        T: Send + 'static,
-    {
-        match result {
-            Err(error) => drop(reply.send(Err(error))),
-            Ok(value) => self.unsynced.replies.push(SyncCallback::new(move |synced| {
-                drop(reply.send(synced.map(|()| value)));
-            })),
-        }
-    }
-
-    /// Starts one fsync for the unsynced writes of all groups. If nothing requires an fsync, only
-    /// flushes the writes to the operating system.
-    fn sync(&mut self) {
-        let Unsynced { mut slots, requires_fsync, has_meta, replies, .. } =
-            mem::take(&mut self.unsynced);
-        if slots.is_empty() && replies.is_empty() {
-            self.handle.metrics.set_idle();
-            return;
-        }
-        let notifications = self.take_unsynced_writes(&slots);
-        // Keep the allocation for the next batch.
-        slots.clear();
-        self.unsynced.slots = slots;
-        if let Err(error) = self.check_not_failed() {
-            for reply in replies {
-                reply.fail(error.clone());
-            }
-            self.handle.metrics.set_idle();
-            return;
-        }
-
-        // Reporting a write as durable also reports the group's earlier writes. A flush must
-        // therefore not overtake the fsync of a term or vote.
-        let may_overtake_meta = self.meta_syncs_in_flight.load(Ordering::Acquire) > 0;
-        let needs_fsync = requires_fsync || has_meta || may_overtake_meta || !replies.is_empty();
-        sim_point!("before log sync");
-        let metrics = Arc::clone(&self.handle.metrics);
-        let clock = Arc::clone(&self.clock);
-        let start = metrics.start_sync(&*clock);
-        let fatal_error = Arc::clone(&self.fatal_error);
-        let handle = Arc::clone(&self.handle);
-        let meta_syncs = has_meta.then(|| Arc::clone(&self.meta_syncs_in_flight));
-        if let Some(meta_syncs) = &meta_syncs {
-            meta_syncs.fetch_add(1, Ordering::Relaxed);
-        }
-        // The callback that receives the result of the fsync or flush.
-        let done = SyncCallback::new(move |result| {
-            metrics.end_sync(start, has_meta, &*clock);
-            let result = result.map_err(into_fatal);
-            if let Err(error) = &result {
-                fatal_error.lock().get_or_insert_with(|| error.clone());
-                // The fsync may have completed on another thread. Idle groups must fail too.
-                handle.thread.push(Command::Maintain(oneshot::channel().0));
-            } else if let Some(meta_syncs) = meta_syncs {
-                meta_syncs.fetch_sub(1, Ordering::Release);
-            }
-            for (write_id, inbox) in notifications {
-                inbox.send(match &result {
-                    Ok(()) => Event::Durable(write_id),
-                    Err(error) => Event::Failed(storage_error_status(error)),
-                });
-            }
-            for reply in replies {
-                reply.finish(result.clone());
-            }
-        });
-
-        if needs_fsync {
-            self.engine.sync(done);
-        } else {
-            done.finish(self.engine.flush());
-        }
-        sim_point!("after log sync");
-        self.handle.log_syncs.store(self.engine.sync_count(), Ordering::Relaxed);
-        if !self.report_if_failed() {
-            self.report_low_space(self.engine.usage().is_low_on_space);
-        }
-    }
-
-    /// Takes the latest unsynced write of each group in `slots`, and returns it with the inbox that
-    /// must be notified once it is durable.
-    fn take_unsynced_writes(&mut self, slots: &[u64]) -> Vec<(WriteId, Arc<Inbox>)> {
-        let mut notifications = Vec::with_capacity(slots.len());
-        for slot in slots {
-            if let Some(group) = self.groups.get_mut(slot)
-                && let Some(write_id) = group.last_unsynced_write.take()
-                && let Some(inbox) = &group.inbox
-            {
-                notifications.push((write_id, Arc::clone(inbox)));
-            }
-        }
-        notifications
-    }
-
     fn fail_all_groups(&mut self, error: StorageError) {
-        self.fatal_error.lock().get_or_insert(error);
+        self.failures.lock().fatal.get_or_insert(error);
         self.report_if_failed();
     }
 
@@ -482,7 +363,7 @@ impl LogWorker {
     /// Returns the error if the engine has failed. The first call after a failure notifies all
     /// nodes. All groups fail together, because the contents of the disk are then unknown.
     fn check_not_failed(&mut self) -> Result<(), StorageError> {
-        let Some(error) = self.fatal_error.lock().clone() else { return Ok(()) };
+        let Some(error) = self.failures.lock().fatal.clone() else { return Ok(()) };
         if !self.failure_reported {
             self.failure_reported = true;
             for group in self.groups.values() {
@@ -494,5 +375,6 @@ impl LogWorker {
 }
 
 mod groups;
+mod sync;
 #[cfg(test)]
 mod tests;

@@ -2,6 +2,7 @@
 
 mod concurrent;
 mod contract;
+mod copy_on_write;
 mod corruption;
 mod crash;
 mod data_loss;

@@ -19,7 +19,8 @@ impl LogWorker {
     pub(super) fn open(&mut self, open: OpenGroup) -> Result<OpenedGroup, StorageError> {
         let advice = "each member of a group needs its own data directory or log engine";
         self.check_closed(&open.group, advice)?;
-        let OpenedLog { storage, reader, recovered, .. } = self.engine.open(&open.group)?;
+        let OpenedLog { storage, reader, recovered, is_durable, .. } =
+            self.engine.open(&open.group)?;
         self.record_stored(&open.group);
         let meta = storage.load_meta()?.as_deref().map(RaftMeta::decode).transpose()?;
         sim_point!("group opened");
@@ -39,7 +40,7 @@ impl LogWorker {
             share: None,
         };
         self.groups.insert(slot, group);
-        Ok(OpenedGroup { slot, reader, recovered, meta })
+        Ok(OpenedGroup { slot, reader, recovered, meta, is_durable })
     }
 
     /// Adds `group` to the stored groups, which the first call lists.

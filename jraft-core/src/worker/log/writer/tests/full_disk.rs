@@ -175,3 +175,48 @@ fn removal_does_not_acknowledge_writes_that_it_overtakes() {
     assert_eq!(reported_events(&removed).durable, []);
     assert_eq!((reported_events(&other).durable, engine.0.lock().written), (vec![WriteId(1)], 1));
 }
+
+#[test]
+fn rejected_sync_is_repeated_by_maintenance() {
+    let engine = SlowEngine::default();
+    let (mut worker, inboxes) = worker_with_sync(&engine, [false, false]);
+    let events = || inboxes.each_ref().map(|inbox| reported_events(inbox));
+    engine.0.lock().rejects_sync = true;
+    write(&mut worker, 0, 1);
+    execute(&mut worker, meta_command(1, 7));
+    worker.end_batch();
+    assert_eq!(
+        events().map(|events| events.disk_full.last().copied()),
+        [1, 7].map(WriteId).map(Some)
+    );
+    assert_eq!(events().map(|events| (events.durable.len(), events.failures)), [(0, 0); 2]);
+
+    engine.0.lock().rejects_sync = false;
+    execute(&mut worker, maintain_command());
+    worker.end_batch();
+    assert_eq!(engine.complete_syncs(), 1, "the metadata still requires an fsync");
+    assert_eq!(events().map(|events| events.durable), [[WriteId(1)], [WriteId(7)]]);
+    write(&mut worker, 0, 2);
+    assert_eq!(engine.flushes_and_pending_syncs(), (1, 0));
+}
+
+#[test]
+fn only_durable_group_opens_while_syncs_are_rejected() {
+    let engine = SlowEngine::default();
+    let (mut worker, _) = worker(&engine);
+    engine.0.lock().rejects_sync = true;
+    engine.0.lock().durable_groups.push("stored".parse().unwrap());
+    let [mut stored, mut new] = ["stored", "new"].map(|group| {
+        let (reply, result) = oneshot::channel();
+        execute(&mut worker, Command::Open(open_request(group), reply));
+        result
+    });
+    worker.end_batch();
+    assert!(matches!(stored.try_recv(), Ok(Ok(_))));
+    assert!(matches!(new.try_recv(), Err(TryRecvError::Empty)));
+
+    engine.0.lock().rejects_sync = false;
+    worker.end_batch();
+    engine.complete_syncs();
+    assert!(matches!(new.try_recv(), Ok(Ok(_))));
+}

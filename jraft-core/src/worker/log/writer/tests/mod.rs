@@ -15,7 +15,9 @@ use jraft_consensus::effect::LogChange;
 use jraft_consensus::log::EntrySlice;
 use jraft_spi::env::{BoxFuture, MonoTime, ready};
 use jraft_spi::message::EntryBatch;
-use jraft_spi::storage::{LogReader, LogUsage, OpenedLog, RaftMetaStorage, ReadLimit, Recovered};
+use jraft_spi::storage::{
+    LogReader, LogUsage, OpenedLog, RaftMetaStorage, ReadLimit, Recovered, SyncCallback,
+};
 use jraft_spi::{GroupId, LogEntry, LogId, LogIndex, Term};
 use tokio::sync::oneshot::error::TryRecvError;
 
@@ -53,6 +55,10 @@ pub(super) struct EngineState {
     /// Number of entries that still fit on the disk. `None` is unlimited.
     pub(super) capacity: Option<usize>,
     append_calls: usize,
+    /// Whether `sync` and `flush` report a full disk, and can be retried.
+    rejects_sync: bool,
+    /// The groups that `open` reports as durable.
+    durable_groups: Vec<GroupId>,
     /// Whether `truncate_prefix` reports a full disk.
     rejects_compaction: bool,
     /// The calls that concern metadata or whole groups, in order.
@@ -80,10 +86,17 @@ impl SlowEngine {
     }
 }
 
+fn full_error() -> StorageError {
+    let source = Arc::new(std::io::ErrorKind::StorageFull.into());
+    StorageError::Full { dir: "/data".into(), error: source, appended: 0 }
+}
+
 impl LogEngine for SlowEngine {
-    fn open(&mut self, _: &GroupId) -> Result<OpenedLog, StorageError> {
+    fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
         let (storage, reader) = (Box::new(self.clone()), Arc::new(self.clone()));
-        Ok(OpenedLog::new(storage, reader, Recovered::empty()))
+        let mut opened = OpenedLog::new(storage, reader, Recovered::empty());
+        opened.is_durable = self.0.lock().durable_groups.contains(group);
+        Ok(opened)
     }
 
     fn remove(&mut self, _: &GroupId) -> Result<(), StorageError> {
@@ -101,8 +114,15 @@ impl LogEngine for SlowEngine {
 
     fn sync(&mut self, done: SyncCallback) {
         let mut state = self.0.lock();
+        if state.rejects_sync {
+            return done.fail(full_error());
+        }
         state.sync_count += 1;
         state.pending_syncs.push(done);
+    }
+
+    fn can_retry_full_sync(&self) -> bool {
+        self.0.lock().rejects_sync
     }
 
     fn sync_count(&self) -> u64 {
@@ -116,6 +136,9 @@ impl LogEngine for SlowEngine {
 
     fn flush(&mut self) -> Result<(), StorageError> {
         let mut state = self.0.lock();
+        if state.rejects_sync {
+            return Err(full_error());
+        }
         state.flushes += 1;
         if state.flush_fails {
             Err(StorageError::Other("injected failure".to_owned()))
@@ -153,8 +176,7 @@ impl LogStorage for SlowEngine {
     fn truncate_prefix(&mut self, first: LogIndex) -> Result<(), StorageError> {
         let mut state = self.0.lock();
         if state.rejects_compaction {
-            let source = Arc::new(std::io::ErrorKind::StorageFull.into());
-            return Err(StorageError::Full { dir: "/data".into(), error: source, appended: 0 });
+            return Err(full_error());
         }
         state.compacted.push(first);
         Ok(())
@@ -439,7 +461,7 @@ fn failed_engine_is_not_synced() {
     let engine = SlowEngine::default();
     let (mut worker, _) = worker(&engine);
     execute(&mut worker, append_command(0, 1, 1));
-    worker.fatal_error.lock().replace(closed_error());
+    worker.failures.lock().fatal.replace(closed_error());
     worker.sync();
     assert_eq!(engine.sync_count(), 0);
 }
