@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
+use jraft_core::internal::is_disk_full;
+use jraft_core::internal::platform::discard_cache;
 use jraft_sqlite_vfs::Vfs;
 use parking_lot::RwLock;
 
@@ -22,7 +24,8 @@ impl WalFile {
     }
 
     /// Writes the same bytes into the log again, and persists them. After a failed fsync, its pages
-    /// stay readable until they are evicted, but no later fsync writes them.
+    /// stay readable until they are evicted, but no later fsync writes them. On a copy-on-write
+    /// file system that is full, they are evicted instead, so that SQLite reads what is on disk.
     ///
     /// This must precede the first connection, which would index pages that can still vanish.
     /// SQLite has no locks on this file, so closing it releases none.
@@ -32,14 +35,8 @@ impl WalFile {
             result => result?,
         };
         let mut output = File::options().write(true).open(path)?;
-        // `io::copy` may only clone the extents.
-        let mut buffer = vec![0; REWRITE_BUFFER_BYTES];
-        loop {
-            match input.read(&mut buffer)? {
-                0 => return vfs.fsync(|| output.sync_data()),
-                len => output.write_all(&buffer[..len])?,
-            }
-        }
+        let copied = copy(&mut input, &mut output);
+        persist(copied, || vfs.fsync(|| output.sync_data()), || discard_cache(&output))
     }
 
     pub(super) fn len(&self) -> io::Result<u64> {
@@ -58,5 +55,68 @@ impl WalFile {
     /// deleted file while it is open, and the next database would then take this log for its own.
     pub(super) fn close(&self) {
         *self.0.write() = None;
+    }
+}
+
+/// Replaces `io::copy`, which may only clone the extents.
+fn copy(input: &mut File, output: &mut File) -> io::Result<()> {
+    let mut buffer = vec![0; REWRITE_BUFFER_BYTES];
+    loop {
+        match input.read(&mut buffer)? {
+            0 => return Ok(()),
+            len => output.write_all(&buffer[..len])?,
+        }
+    }
+}
+
+/// Ensures that all readable pages of a file are durable, after an attempt to rewrite them.
+fn persist(
+    rewritten: io::Result<()>,
+    fsync: impl FnOnce() -> io::Result<()>,
+    evict: impl FnOnce() -> io::Result<()>,
+) -> io::Result<()> {
+    match rewritten {
+        Ok(()) => fsync(),
+        Err(error) if is_disk_full(&error) => {
+            // Dirty pages would not be evicted.
+            fsync()?;
+            evict().or(Err(error))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::io::ErrorKind::{self, Other, QuotaExceeded, StorageFull, Unsupported};
+
+    use super::*;
+
+    /// Lets the rewrite, the fsync and the eviction fail as given. Returns the calls and the error.
+    fn persist_with(errors: [Option<ErrorKind>; 3]) -> (String, Option<ErrorKind>) {
+        let calls = RefCell::new(Vec::new());
+        let call = |name, error: Option<ErrorKind>| {
+            calls.borrow_mut().push(name);
+            error.map_or(Ok(()), |kind| Err(io::Error::from(kind)))
+        };
+        let [rewrite, fsync, evict] = errors;
+        let result =
+            persist(call("write", rewrite), || call("fsync", fsync), || call("evict", evict));
+        (calls.take().join(" "), result.err().map(|error| error.kind()))
+    }
+
+    #[test]
+    fn pages_that_cannot_be_rewritten_are_evicted() {
+        for (errors, calls, error) in [
+            ([None, None, None], "write fsync", None),
+            ([Some(StorageFull), None, None], "write fsync evict", None),
+            ([Some(QuotaExceeded), None, None], "write fsync evict", None),
+            ([Some(StorageFull), Some(Other), None], "write fsync", Some(Other)),
+            ([Some(StorageFull), None, Some(Unsupported)], "write fsync evict", Some(StorageFull)),
+            ([Some(Other), None, None], "write", Some(Other)),
+        ] {
+            assert_eq!(persist_with(errors), (calls.to_owned(), error), "{errors:?}");
+        }
     }
 }
