@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use jraft_core::GroupId;
-use jraft_core::internal::platform::private_file;
+use jraft_core::internal::platform::{is_mapping_unreliable, private_file};
 use jraft_sqlite_vfs::Vfs;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, Result};
@@ -77,7 +77,9 @@ impl fmt::Debug for Connector {
 /// Creates the VFS for the database `file`. Fails if the program has linked an old SQLite.
 pub(super) fn vfs_for(file: &Path) -> io::Result<Vfs> {
     check_version(rusqlite::version_number(), rusqlite::version())?;
-    Vfs::new(&std::path::absolute(file)?.with_file_name(""))
+    let dir = std::path::absolute(file)?.with_file_name("");
+    // SQLite maps the index of its write-ahead log, and allocates it again at each start.
+    if is_mapping_unreliable(&dir) { Vfs::exclusive(&dir) } else { Vfs::new(&dir) }
 }
 
 fn check_version(number: i32, text: &str) -> io::Result<()> {

@@ -46,9 +46,23 @@ impl Vfs {
     /// # Errors
     /// Fails if `dir` is relative and the working directory is unknown, or if SQLite cannot start.
     pub fn new(dir: &Path) -> io::Result<Self> {
+        Self::with_registration(dir, Registration::acquire(/* is_exclusive */ false)?)
+    }
+
+    /// Like [`new`](Self::new), but keeps the index of the write-ahead log in the heap, where it
+    /// needs no disk space. Other processes then cannot open the database. On Windows, this is the
+    /// same as `new`.
+    ///
+    /// # Errors
+    /// Fails like `new`.
+    pub fn exclusive(dir: &Path) -> io::Result<Self> {
+        Self::with_registration(dir, Registration::acquire(/* is_exclusive */ true)?)
+    }
+
+    fn with_registration(dir: &Path, registration: Registration) -> io::Result<Self> {
         let state = Arc::new(State {
             temporary_dir: std::path::absolute(dir)?,
-            registration: Registration::acquire()?,
+            registration,
             failed_fsync: OnceLock::new(),
             has_mapped_wal_index: AtomicBool::new(false),
         });

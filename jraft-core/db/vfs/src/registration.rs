@@ -15,6 +15,8 @@ use rusqlite::ffi;
 use crate::{State, file};
 
 const SYSTEM_VFS: &CStr = if cfg!(windows) { c"win32" } else { c"unix" };
+/// Locks each database against other processes, and keeps the index of its log in the heap.
+const EXCLUSIVE_VFS: &CStr = if cfg!(windows) { SYSTEM_VFS } else { c"unix-excl" };
 
 static UNUSED_SLOTS: Mutex<Vec<&'static Slot>> = Mutex::new(Vec::new());
 
@@ -24,6 +26,7 @@ struct Slot {
     /// A copy of the system's VFS, with another name and another `xOpen`.
     vfs: UnsafeCell<ffi::sqlite3_vfs>,
     system: *mut ffi::sqlite3_vfs,
+    is_exclusive: bool,
     name: CString,
     owner: Mutex<Weak<State>>,
 }
@@ -36,9 +39,10 @@ unsafe impl Sync for Slot {}
 pub(crate) struct Registration(&'static Slot);
 
 impl Registration {
-    pub(crate) fn acquire() -> io::Result<Self> {
-        let unused = UNUSED_SLOTS.lock().pop();
-        unused.map_or_else(register, Ok).map(Self)
+    pub(crate) fn acquire(is_exclusive: bool) -> io::Result<Self> {
+        let is_suitable = |slot: &mut &Slot| slot.is_exclusive == is_exclusive;
+        let unused = UNUSED_SLOTS.lock().extract_if(.., is_suitable).next();
+        unused.map_or_else(|| register(is_exclusive), Ok).map(Self)
     }
 
     pub(crate) fn set_owner(&self, owner: Weak<State>) {
@@ -56,17 +60,18 @@ impl Drop for Registration {
     }
 }
 
-fn register() -> io::Result<&'static Slot> {
+fn register(is_exclusive: bool) -> io::Result<&'static Slot> {
     /// Held while a slot is registered, which changes the `pNext` of the system's VFS.
     static SLOT_COUNT: Mutex<u64> = Mutex::new(0);
     let mut count = SLOT_COUNT.lock();
     *count += 1;
     let name = CString::new(format!("jraft-{count}"))?;
 
+    let system_name = if is_exclusive { EXCLUSIVE_VFS } else { SYSTEM_VFS };
     // SAFETY: The argument is a C string.
-    let system = unsafe { ffi::sqlite3_vfs_find(SYSTEM_VFS.as_ptr()) };
+    let system = unsafe { ffi::sqlite3_vfs_find(system_name.as_ptr()) };
     if system.is_null() {
-        return Err(io::Error::other(format!("SQLite lacks the VFS {SYSTEM_VFS:?}")));
+        return Err(io::Error::other(format!("SQLite lacks the VFS {system_name:?}")));
     }
     let vfs = ffi::sqlite3_vfs {
         zName: name.as_ptr(),
@@ -75,7 +80,8 @@ fn register() -> io::Result<&'static Slot> {
         // SAFETY: That VFS is static. Its methods use their first argument only for its fields.
         ..unsafe { *system }
     };
-    let slot = Slot { vfs: UnsafeCell::new(vfs), system, name, owner: Mutex::default() };
+    let slot =
+        Slot { vfs: UnsafeCell::new(vfs), system, is_exclusive, name, owner: Mutex::default() };
     let slot: &'static Slot = Box::leak(Box::new(slot));
     // SAFETY: The slot starts with a VFS, and neither it nor its name is ever freed.
     let code = unsafe { ffi::sqlite3_vfs_register(ptr::from_ref(slot).cast_mut().cast(), 0) };

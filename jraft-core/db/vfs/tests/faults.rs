@@ -11,6 +11,7 @@ use std::{fs, io};
 use jraft_core::store::{Call, CallKind, Location, Recording, Store};
 use jraft_db::sqlite::Sqlite;
 use jraft_db::sqlite::rusqlite::{self, Connection};
+use jraft_sqlite_vfs::Vfs;
 use tempfile::TempDir;
 
 const DATABASE: &str = "state.sqlite";
@@ -248,6 +249,19 @@ fn exceeded_quota_is_full_disk() {
         write(&store, SMALL_ROW).unwrap();
     }
     assert_eq!(count(&store), Ok(4));
+}
+
+#[test]
+fn exclusive_vfs_has_no_file_for_index_of_log() {
+    let dir = tempfile::tempdir().unwrap();
+    // The second one must not get the registration of the first.
+    let has_index_file = [Vfs::new, Vfs::exclusive].map(|create| {
+        let vfs = create(dir.path()).unwrap();
+        let db = vfs.connect(&dir.path().join(DATABASE), rusqlite::OpenFlags::default()).unwrap();
+        db.execute_batch("PRAGMA journal_mode = WAL; PRAGMA user_version = 1").unwrap();
+        dir.path().join("state.sqlite-shm").exists()
+    });
+    assert_eq!(has_index_file, [true, false]);
 }
 
 /// Runs `work`, and returns the directory of each temporary file that it has written.
