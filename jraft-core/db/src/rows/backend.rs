@@ -42,7 +42,10 @@ pub(super) struct Backend {
     /// The header that the next sync writes. In a compaction, redb itself does not wait for the
     /// pages to be durable.
     pending_header: Mutex<Option<Vec<u8>>>,
+    /// Whether `pending_header` must be written before anything else. See [`Self::defer_header`].
+    is_header_deferred: AtomicBool,
     has_unsynced_pages: AtomicBool,
+    has_written_pages: AtomicBool,
     /// The size of the pages that were written since the last fsync started.
     bytes_since_fsync: AtomicUsize,
     fsync: FsyncWorker,
@@ -54,8 +57,10 @@ impl Backend {
             file: Arc::clone(&file),
             access,
             pending_header: Mutex::default(),
+            is_header_deferred: AtomicBool::new(false),
             // A previous process may have left some.
             has_unsynced_pages: AtomicBool::new(true),
+            has_written_pages: AtomicBool::new(false),
             bytes_since_fsync: AtomicUsize::new(0),
             fsync: FsyncWorker::spawn(move || file.sync_data())?,
         })
@@ -91,6 +96,7 @@ impl Backend {
             self.file.write_at(checksum_position(offset), &checksums)
         })?;
         self.has_unsynced_pages.store(true, Ordering::Relaxed);
+        self.has_written_pages.store(true, Ordering::Relaxed);
         self.access.written_bytes.fetch_add(pages.len() as u64, Ordering::Relaxed);
         let earlier_bytes = self.bytes_since_fsync.fetch_add(pages.len(), Ordering::Relaxed);
         if earlier_bytes + pages.len() >= WRITEBACK_BYTES {
@@ -98,6 +104,27 @@ impl Backend {
             self.fsync.start();
         }
         Ok(())
+    }
+
+    /// Keeps `header` for the next write, so that the file opens on a full copy-on-write file
+    /// system. redb writes its header when it opens a file, but no commit depends on that write.
+    ///
+    /// Returns `false` if the header on disk is not the one that redb has read, as after a failed
+    /// fsync. The next attempt to open the file then reads the former.
+    fn defer_header(&self, header: Vec<u8>) -> io::Result<bool> {
+        let cached = self.read_header()?;
+        self.fsync.sync()?;
+        if self.file.discard_cache().is_err() || self.read_header()? != cached {
+            return Ok(false);
+        }
+        *self.pending_header.lock() = Some(header);
+        self.is_header_deferred.store(true, Ordering::Relaxed);
+        Ok(true)
+    }
+
+    fn write_deferred_header(&self) -> Result<(), BackendError> {
+        let is_deferred = self.is_header_deferred.load(Ordering::Relaxed);
+        if is_deferred { redb::StorageBackend::sync_data(self) } else { Ok(()) }
     }
 }
 
@@ -120,6 +147,7 @@ impl redb::StorageBackend for Backend {
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        self.write_deferred_header()?;
         let file_len = len + len.div_ceil(SEGMENT_BYTES as u64) * PAGE_BYTES as u64;
         Ok(self.access.write(|| self.file.set_len(file_len))?)
     }
@@ -127,19 +155,27 @@ impl redb::StorageBackend for Backend {
     fn sync_data(&self) -> Result<(), BackendError> {
         self.bytes_since_fsync.store(0, Ordering::Relaxed);
         let pending_header = self.pending_header.lock().take();
-        if let Some(mut sector) = pending_header {
+        if let Some(header) = pending_header {
             if self.has_unsynced_pages.load(Ordering::Relaxed) {
                 self.fsync.sync()?;
                 self.has_unsynced_pages.store(false, Ordering::Relaxed);
             }
-            let checksum = checksums(0, &sector);
-            sector.extend(checksum);
-            self.access.write(|| self.file.write_at(page_position(0), &sector))?;
+            let sector = [&header[..], &checksums(0, &header)].concat();
+            let result = self.access.write(|| self.file.write_at(page_position(0), &sector));
+            let may_defer = result.as_ref().is_err_and(is_disk_full)
+                && !self.access.is_running.load(Ordering::Relaxed)
+                && !self.has_written_pages.load(Ordering::Relaxed);
+            if may_defer && self.defer_header(header)? {
+                return Ok(());
+            }
+            result?;
+            self.is_header_deferred.store(false, Ordering::Relaxed);
         }
         Ok(self.fsync.sync()?)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        self.write_deferred_header()?;
         if offset == 0 {
             assert!(data.len() <= HEADER_BYTES, "the header of redb must fit into a sector");
             let mut header = data.to_vec();
@@ -306,6 +342,38 @@ mod tests {
             assert!(backend.sync_data().is_err());
         }
         assert_eq!(file.metadata().unwrap().len(), 0);
+    }
+
+    #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs to discard the page cache")]
+    fn deferred_header_precedes_next_write() {
+        let file = Arc::new(tempfile::tempfile().unwrap());
+        let backend = open(&file);
+        backend.write(0, b"closed").unwrap();
+        backend.sync_data().unwrap();
+        assert!(backend.defer_header([&b"opened"[..], &[0; HEADER_BYTES - 6]].concat()).unwrap());
+        assert!(backend.read_header().unwrap().starts_with(b"opened"));
+        assert!(open(&file).read_header().unwrap().starts_with(b"closed"));
+
+        backend.write(0, b"commit").unwrap();
+        assert!(open(&file).read_header().unwrap().starts_with(b"opened"));
+    }
+
+    #[test]
+    fn header_is_not_deferred_if_only_the_cache_had_the_previous_one() {
+        let file = Arc::new(tempfile::tempfile().unwrap());
+        let store_header = |backend: &Backend, header: &[u8]| {
+            backend.write(0, header).unwrap();
+            backend.sync_data().unwrap();
+        };
+        let other = open(&file);
+        store_header(&other, b"in the cache");
+        let fsync = FsyncWorker::spawn(move || {
+            store_header(&other, b"on the disk");
+            Ok(())
+        });
+        let backend = Backend { fsync: fsync.unwrap(), ..open(&file) };
+        assert!(!backend.defer_header(vec![0; HEADER_BYTES]).unwrap());
     }
 
     #[test]
