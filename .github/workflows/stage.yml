@@ -68,7 +68,7 @@ jobs:
             coverage) crate cargo-llvm-cov ;;
             deny) crate cargo-deny ;;
             valgrind) packages valgrind ;;
-            faults) packages e2fsprogs iproute2 iputils-ping nftables util-linux ;;
+            faults) packages btrfs-progs e2fsprogs iproute2 iputils-ping nftables util-linux xfsprogs ;;
             features) crate cargo-hack ;;
             fuzz) crate cargo-fuzz ;;
             kv) packages debian-archive-keyring dpkg-dev python3-venv redis-tools tcl8.6 ;;

@@ -76,7 +76,7 @@ clean_all() { # cleans up the test cases that earlier runs left behind; skips ru
   done
 }
 
-set_members() { members=$(seq -s ' ' "$1"); } # COUNT: for `set_up_separate_hosts` and `start_counter`
+set_members() { members=$(seq -s ' ' "$1"); } # COUNT: for the network and `start_counter`
 
 # --- Network
 
@@ -87,8 +87,11 @@ set_up_shared_host() { # puts all members on one loopback interface
   local i
   client_ns=jf-${work_dir##*.}
   create_namespace "$client_ns"
-  for i in 1 2 3; do ns[$i]=$client_ns host[$i]=127.0.0.1:908$i; done
-  peers=${host[1]},${host[2]},${host[3]}
+  peers=""
+  for i in $members; do
+    ns[$i]=$client_ns host[$i]=127.0.0.1:908$i
+    peers+=${peers:+,}${host[$i]}
+  done
 }
 # Each member's eth0 is connected to a bridge in the client namespace. The bridge's interfaces are
 # named `to1`, `to2` and `to3`.
@@ -205,7 +208,7 @@ has_leader_other_than() { # MEMBER
 }
 current_leader() { # prints the member number of the leader of the latest term, according to the members' logs
   local changes line term
-  changes=$(grep ' role changed ' "$work_dir"/?.err | grep -v 'counter-[0-9]')
+  changes=$(grep -Hs ' role changed ' "$work_dir"/?.err | grep -v 'counter-[0-9]')
   line=$(sed -En 's/^.*(.)\.err:.* to leader \(term ([0-9]+).*/\1 \2/p' <<<"$changes" | sort -n -k 2 | tail -1)
   term=${line#* }
   [ -n "$line" ] && ! grep -q "leader (term $term) to" <<<"$changes" && echo "${line% *}"

@@ -32,6 +32,10 @@ usage() {
 list_jobs() {
   scenarios
   echo "life-cycle --on-disk=sqlite"
+  echo "full-disk btrfs btrfs-compressed btrfs-copied btrfs-snapshot btrfs-metadata"
+  echo "full-disk ext4 ext4-inodes xfs-reflink"
+  echo "full-disk --members 1 btrfs btrfs-snapshot"
+  echo "--groups 100 full-disk memory btrfs-snapshot"
   printf -- '--groups 100 %s\n' kill power-loss full-disk hung-disk
 }
 
