@@ -10,6 +10,7 @@ use crate::event::Event;
 fn group_with_corrupt(members: &[usize]) -> Group {
     let mut group = stored_group();
     group.step(0, |state, _| state.snapshots.supported = true);
+    group.report_log_time(0, 0);
     run(&mut group, 1000);
     members.iter().for_each(|i| corrupt(&mut group, *i));
     run(&mut group, 1000);
@@ -40,7 +41,8 @@ fn awaiting_members(group: &Group) -> Vec<usize> {
 fn follower_serves_until_leader_has_passed_check() {
     let mut group = group_with_corrupt(&[1]);
     let status = report(&group, 1);
-    assert!(status.is_ready() && status.database_problems[0].contains("b:1 is corrupt: page 7"));
+    assert!(status.is_ready(), "{:?}", status.checks);
+    assert!(status.database_problems[0].contains("b:1 is corrupt: page 7"));
     assert!(awaiting_members(&group).is_empty());
 
     let committed = group.state(1).committed();

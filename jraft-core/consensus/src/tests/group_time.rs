@@ -25,7 +25,7 @@ impl Group {
         group
     }
 
-    fn report_log_time(&mut self, i: usize, time_ms: u64) {
+    pub(super) fn report_log_time(&mut self, i: usize, time_ms: u64) {
         let term = self.state(i).term();
         self.act(i, |state, step| state.handle_event(Event::LogTimeKnown { term, time_ms }, step));
         self.settle();

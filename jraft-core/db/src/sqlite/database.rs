@@ -423,7 +423,7 @@ fn is_created_by_store(db: &Connection, connector: &Connector) -> io::Result<boo
 
 /// Fails unless the database is in UTF-8. Recordings and exports carry text in that encoding, and a
 /// conversion would change malformed text.
-fn check_encoding(db: &Connection) -> io::Result<()> {
+pub(super) fn check_encoding(db: &Connection) -> io::Result<()> {
     let encoding: String =
         db.query_row("PRAGMA encoding", [], |row| row.get(0)).map_err(io_error)?;
     if encoding == "UTF-8" {

@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use jraft_core::GroupId;
+use jraft_core::internal::platform::is_mapping_unreliable;
 use jraft_core::store::Location;
-use jraft_sqlite_vfs::{Fsyncs, Vfs};
+use jraft_sqlite_vfs::{Fsyncs, Vfs, WalIndex};
 use rusqlite::Connection;
 
 use super::connection::{Connector, check_sqlite_version};
-use super::database::{Database, MAX_WAL_BYTES};
+use super::database::{Database, MAX_WAL_BYTES, check_encoding};
 use super::dump;
 use super::errors::{corruption_if_unreadable, io_error};
 use super::header_table::{self, Field};
@@ -30,7 +31,7 @@ const JOURNAL_FILE: &str = "state.sqlite-journal";
 const REPLACEMENT_FILE: &str = "state.sqlite-import";
 
 /// An incomplete replacement is deleted, so it needs no journal, and writes most pages only once.
-/// Without `secure_delete`, SQLite can read a free page that it has never written.
+/// Without `secure_delete`, a free page might never be written, and so have no checksum.
 const REPLACEMENT_SETTINGS: &str = "
     PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -16384;
     PRAGMA secure_delete = ON";
@@ -73,8 +74,9 @@ impl Directory {
         let path = self.path.join(DATABASE_FILE);
         WalFile::rewrite(&self.path.join(WAL_FILE), &self.fsyncs)
             .map_err(corruption_if_unreadable)?;
-        let vfs =
-            Vfs::for_database(&path, self.fsyncs.clone()).map_err(corruption_if_unreadable)?;
+        let index = if is_mapping_unreliable(&self.path) { WalIndex::Heap } else { WalIndex::File };
+        let vfs = Vfs::for_database(&path, self.fsyncs.clone(), index)
+            .map_err(corruption_if_unreadable)?;
         let database = Database::open(self.connector(path, vfs), self.fsyncs.clone())?;
         self.lock.sync()?;
         Ok(database)
@@ -91,6 +93,7 @@ impl Directory {
         let replacement = Replacement { path: path.clone() };
         let vfs = Vfs::for_new_file(&path, fsyncs.clone(), /* has_checksums */ true)?;
         let mut db = self.connector(path, vfs).create(REPLACEMENT_SETTINGS)?;
+        check_encoding(&db)?;
         // Linux may not report a failed writeback to a descriptor that is opened after it.
         let handle = File::options().write(true).open(&replacement.path)?;
         // A bad page in the new file says nothing about the database.

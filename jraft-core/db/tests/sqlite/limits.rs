@@ -241,7 +241,7 @@ fn fault_is_reported_even_if_application_ignores_it() {
     });
     for (code, kind, explanation) in [
         (ffi::SQLITE_IOERR_FSYNC, ErrorKind::Other, "code 1034"),
-        (ffi::SQLITE_CORRUPT, ErrorKind::InvalidData, "move its directory aside"),
+        (ffi::SQLITE_CORRUPT, ErrorKind::InvalidData, "malformed"),
         (ffi::SQLITE_FULL, ErrorKind::StorageFull, "no storage space"),
     ] {
         let db = member.store.begin().unwrap();

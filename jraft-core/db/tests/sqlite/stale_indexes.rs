@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use jraft_core::store::Store;
 use jraft_db::sqlite::Sqlite;
 use jraft_db::sqlite::rusqlite::OpenFlags;
-use jraft_sqlite_vfs::{Fsyncs, Vfs};
+use jraft_sqlite_vfs::{Fsyncs, Vfs, WalIndex};
 
 use super::{Member, location, with_function};
 use crate::support::assert_contains;
@@ -53,7 +53,7 @@ fn first_start_with_another_version_of_sqlite_rebuilds_indexes() {
     let Member { store, dir } = member;
     drop(store);
     let path = location(&dir).dir().unwrap().join("state.sqlite");
-    let vfs = Vfs::for_database(&path, Fsyncs::default()).unwrap();
+    let vfs = Vfs::for_database(&path, Fsyncs::default(), WalIndex::File).unwrap();
     let set_version = "UPDATE jraft_header SET data = '3.0.0' WHERE data = sqlite_version()";
     assert_eq!(vfs.connect(&path, OpenFlags::default()).unwrap().execute(set_version, []), Ok(1));
 

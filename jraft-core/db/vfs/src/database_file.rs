@@ -8,6 +8,7 @@ use rusqlite::ffi;
 use crate::State;
 use crate::page::{self, ByteOrder};
 use crate::system_file::{Result, SystemFile};
+use crate::wal::mark::Mark;
 
 /// The start of a database: <https://sqlite.org/fileformat.html#the_database_header>.
 const MAGIC: &[u8] = b"SQLite format 3\0";
@@ -35,8 +36,10 @@ impl ConnectionState {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct DatabaseFile {
     pub(crate) connection: Arc<ConnectionState>,
+    pub(crate) has_write_lock: bool,
     /// Whether the running checkpoint has yet to persist its mark.
     needs_mark: bool,
     buffer: Vec<u8>,
@@ -55,7 +58,7 @@ impl DatabaseFile {
             };
             state.has_checksums.get_or_init(|| has_checksums);
         }
-        Ok(Self { connection: Arc::default(), needs_mark: false, buffer: Vec::new() })
+        Ok(Self::default())
     }
 
     pub(crate) fn set_in_checkpoint(&mut self, is_in_checkpoint: bool) {
@@ -78,7 +81,34 @@ impl DatabaseFile {
         let Some(defect) = page::read_and_verify(file, buffer, offset, number, written)? else {
             return Ok(());
         };
+        if self.is_new_page(file, state, buffer, number)? {
+            buffer.fill(0);
+            return Ok(());
+        }
         Err(self.connection.fail_read(state, format!("page {number} of {} {defect}", state.name)))
+    }
+
+    /// Returns whether the running transaction has added the page `number`, and not yet written it.
+    /// SQLite reads such a page after it has moved its contents away, to make it a root.
+    fn is_new_page(
+        &self,
+        file: &SystemFile,
+        state: &State,
+        page: &[u8],
+        number: u32,
+    ) -> Result<bool> {
+        if state.is_new_file() {
+            // The fsync that completes the file would report a lost write.
+            return Ok(page.iter().all(|byte| *byte == 0));
+        }
+        if !self.has_write_lock {
+            return Ok(false);
+        }
+        let committed_pages = match file.wal_index_headers()?.committed_pages() {
+            0 => file.len()?.div_ceil(page.len() as u64),
+            pages => pages.into(),
+        };
+        Ok(u64::from(number) > committed_pages)
     }
 
     pub(crate) fn write(
@@ -114,7 +144,7 @@ impl DatabaseFile {
         number: u32,
     ) -> Result<()> {
         if self.needs_mark {
-            state.persist_checkpoint_mark(&file.wal_index_headers()?)?;
+            state.persist_checkpoint_mark(Mark::from_wal_index(&file.wal_index_headers()?))?;
             self.needs_mark = false;
         }
         file.write(page, offset)?;

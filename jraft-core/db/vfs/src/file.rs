@@ -27,6 +27,8 @@ pub(crate) const GET_BAD_PAGE: c_int = i32::from_be_bytes(*b"jrft");
 const METHODS_VERSION: c_int = 2;
 /// Both copies of the header: <https://sqlite.org/walformat.html#the_wal_index_header>.
 const WAL_INDEX_HEADER_BYTES: usize = 96;
+/// <https://sqlite.org/walformat.html#wal_locks>.
+const WAL_WRITE_LOCK: c_int = 0;
 
 /// What this crate adds to an open file. The file points to the first field, and so to all of it.
 #[repr(C)]
@@ -114,6 +116,7 @@ pub(crate) unsafe fn open(
         xFileControl: Some(control),
         xDeviceCharacteristics: Some(characteristics),
         xShmMap: system.methods.xShmMap.and(Some(map_wal_index)),
+        xShmLock: system.methods.xShmLock.and(Some(lock_wal_index)),
         ..*system.methods
     };
     let extension =
@@ -279,6 +282,23 @@ unsafe extern "C" fn characteristics(file: *mut sqlite3_file) -> c_int {
     let flags =
         unsafe { open_file(file).system.methods.xDeviceCharacteristics.expect(HAS_METHOD)(file) };
     flags & !ffi::SQLITE_IOCAP_SUBPAGE_READ
+}
+
+unsafe extern "C" fn lock_wal_index(
+    file: *mut sqlite3_file,
+    first: c_int,
+    count: c_int,
+    flags: c_int,
+) -> c_int {
+    // SAFETY: Only a file that `open` has opened has this method, and the arguments are SQLite's.
+    let (code, kind) = unsafe {
+        let OpenFile { system, kind, .. } = open_file(file);
+        (system.methods.xShmLock.expect(HAS_METHOD)(file, first, count, flags), kind)
+    };
+    if let (Kind::Database(database), WAL_WRITE_LOCK) = (kind, first) {
+        database.has_write_lock = code == SQLITE_OK && flags & ffi::SQLITE_SHM_LOCK != 0;
+    }
+    code
 }
 
 /// Clears the header of the index when it is first mapped. SQLite takes that for the crash of a

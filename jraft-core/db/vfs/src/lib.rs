@@ -15,8 +15,9 @@
 //! - **An exceeded quota** counts as a full disk.
 //! - **No file is mapped into memory,** where an I/O error would end the process.
 //!
-//! Other users of SQLite in the process are not affected. Any program can read the files, but the
-//! pages that it writes have no checksums, and so count as corrupt.
+//! Other users of SQLite in the process are not affected. Any program can read the files, except
+//! while they are open with [`WalIndex::Heap`]. The pages that it writes have no checksums, and so
+//! count as corrupt.
 
 mod database_file;
 mod file;
@@ -38,7 +39,6 @@ use parking_lot::RwLock;
 use rusqlite::{Connection, OpenFlags, ffi};
 
 use self::registration::Registration;
-use self::system_file::WAL_INDEX_HEADERS_BYTES;
 use self::wal::Frames;
 use self::wal::mark::{Mark, MarkFile};
 
@@ -49,6 +49,16 @@ pub struct Vfs(Arc<State>);
 /// The outcome of the fsyncs of some files. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Fsyncs(Arc<OnceLock<String>>);
+
+/// Where SQLite keeps the index of the write-ahead log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WalIndex {
+    /// In a file that is mapped into memory, and shared with other processes.
+    File,
+    /// In the heap, where it needs no disk space. Other processes then cannot open the database. On
+    /// Windows, this is the same as `File`.
+    Heap,
+}
 
 struct State {
     registration: Registration,
@@ -77,10 +87,10 @@ impl Vfs {
     /// # Errors
     /// Fails with [`io::ErrorKind::InvalidData`] if the log has lost frames on which the database
     /// depends, on an I/O error, or if SQLite cannot start.
-    pub fn for_database(path: &Path, fsyncs: Fsyncs) -> io::Result<Self> {
+    pub fn for_database(path: &Path, fsyncs: Fsyncs, index: WalIndex) -> io::Result<Self> {
         let (mark_file, mark) = MarkFile::open(&with_suffix(path, "-checkpoint"))?;
         let frames = wal::recovery::recover(&with_suffix(path, "-wal"), mark)?;
-        let state = State::new(path, fsyncs)?;
+        let state = State::new(path, fsyncs, index)?;
         Ok(Self::new(State { frames: RwLock::new(frames), mark_file: Some(mark_file), ..state }))
     }
 
@@ -89,7 +99,8 @@ impl Vfs {
     /// # Errors
     /// Fails if `path` is relative and the working directory is unknown, or if SQLite cannot start.
     pub fn for_new_file(path: &Path, fsyncs: Fsyncs, has_checksums: bool) -> io::Result<Self> {
-        Ok(Self::new(State { has_checksums: has_checksums.into(), ..State::new(path, fsyncs)? }))
+        let state = State::new(path, fsyncs, WalIndex::Heap)?;
+        Ok(Self::new(State { has_checksums: has_checksums.into(), ..state }))
     }
 
     fn new(state: State) -> Self {
@@ -187,9 +198,9 @@ impl Fsyncs {
 }
 
 impl State {
-    fn new(path: &Path, fsyncs: Fsyncs) -> io::Result<Self> {
+    fn new(path: &Path, fsyncs: Fsyncs, index: WalIndex) -> io::Result<Self> {
         Ok(Self {
-            registration: Registration::acquire()?,
+            registration: Registration::acquire(/* is_exclusive */ index == WalIndex::Heap)?,
             name: path.display().to_string(),
             temporary_dir: std::path::absolute(path)?.with_file_name(""),
             fsyncs,
@@ -206,12 +217,13 @@ impl State {
         self.has_checksums.get() == Some(&true)
     }
 
-    fn persist_checkpoint_mark(
-        &self,
-        wal_index: &[u8; WAL_INDEX_HEADERS_BYTES],
-    ) -> system_file::Result<()> {
+    const fn is_new_file(&self) -> bool {
+        self.mark_file.is_none()
+    }
+
+    fn persist_checkpoint_mark(&self, mark: Mark) -> system_file::Result<()> {
         let file = self.mark_file.as_ref().ok_or(ffi::SQLITE_MISUSE)?;
-        file.write(Mark::from_wal_index(wal_index)).map_err(|error| {
+        file.write(mark).map_err(|error| {
             if is_disk_full(&error) { ffi::SQLITE_FULL } else { ffi::SQLITE_IOERR_WRITE }
         })?;
         self.fsyncs.run(|| file.sync()).map_err(|_| ffi::SQLITE_IOERR_FSYNC)

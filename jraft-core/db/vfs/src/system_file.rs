@@ -7,10 +7,31 @@ use jraft_spi::storage::is_disk_full;
 use rusqlite::ffi::{self, SQLITE_OK, sqlite3_file, sqlite3_io_methods};
 
 pub(crate) const HAS_METHOD: &str = "the system's VFS must have this method";
-/// The size of a region of the wal-index, and of the headers at its start:
-/// <https://sqlite.org/walformat.html#the_wal_index_header>.
 const WAL_INDEX_REGION_BYTES: c_int = 32 << 10;
-pub(crate) const WAL_INDEX_HEADERS_BYTES: usize = 136;
+
+/// The start of the wal-index: <https://sqlite.org/walformat.html#the_wal_index_header>.
+#[repr(transparent)]
+pub(crate) struct WalIndexHeaders([u8; 136]);
+
+impl WalIndexHeaders {
+    /// Returns `nPage`, which is 0 while the log has had no commit.
+    pub(crate) fn committed_pages(&self) -> u32 {
+        u32::from_ne_bytes(self.field(20))
+    }
+
+    pub(crate) fn salt(&self) -> [u8; 8] {
+        self.field(32)
+    }
+
+    /// Returns `nBackfillAttempted`.
+    pub(crate) fn frames_in_checkpoint(&self) -> u32 {
+        u32::from_ne_bytes(self.field(128))
+    }
+
+    fn field<const N: usize>(&self, offset: usize) -> [u8; N] {
+        *self.0[offset..].first_chunk().expect("the headers must have this field")
+    }
+}
 
 /// The error is a result code of SQLite.
 pub(crate) type Result<T> = std::result::Result<T, c_int>;
@@ -59,8 +80,15 @@ impl SystemFile {
         check(unsafe { self.methods.xTruncate.expect(HAS_METHOD)(self.file, len.cast_signed()) })
     }
 
-    /// Copies the start of the wal-index of a database that is in a checkpoint.
-    pub(crate) fn wal_index_headers(&self) -> Result<[u8; WAL_INDEX_HEADERS_BYTES]> {
+    pub(crate) fn len(&self) -> Result<u64> {
+        let mut len = 0;
+        // SAFETY: The file is open, and this method writes one integer.
+        check(unsafe { self.methods.xFileSize.expect(HAS_METHOD)(self.file, &raw mut len) })?;
+        Ok(len.cast_unsigned())
+    }
+
+    /// Copies the start of the wal-index of a database that is in a checkpoint or a transaction.
+    pub(crate) fn wal_index_headers(&self) -> Result<WalIndexHeaders> {
         let map = self.methods.xShmMap.expect(HAS_METHOD);
         let mut address: *mut c_void = ptr::null_mut();
         // SAFETY: The file is open. The address is that of a whole region, or null.
@@ -75,7 +103,7 @@ impl SystemFile {
             if address.is_null() {
                 return Err(ffi::SQLITE_IOERR_SHMMAP);
             }
-            Ok(address.cast::<[u8; WAL_INDEX_HEADERS_BYTES]>().read_volatile())
+            Ok(address.cast::<WalIndexHeaders>().read_volatile())
         }
     }
 

@@ -11,7 +11,7 @@ use std::{fs, io};
 use jraft_core::store::{Call, CallKind, Location, Recording, Store};
 use jraft_db::sqlite::Sqlite;
 use jraft_db::sqlite::rusqlite::{self, Connection, OpenFlags};
-use jraft_sqlite_vfs::{Fsyncs, Vfs};
+use jraft_sqlite_vfs::{Fsyncs, Vfs, WalIndex};
 use tempfile::TempDir;
 
 const DATABASE: &str = "state.sqlite";
@@ -247,7 +247,7 @@ fn application_cannot_disable_fsyncs() {
     let (disk, store) = Disk::with_store();
     write(&store, "CREATE INDEX large ON t(hex(value))").unwrap();
     drop(store);
-    let vfs = Vfs::for_database(&disk.path(DATABASE), Fsyncs::default()).unwrap();
+    let vfs = Vfs::for_database(&disk.path(DATABASE), Fsyncs::default(), WalIndex::File).unwrap();
     let db = vfs.connect(&disk.path(DATABASE), OpenFlags::default()).unwrap();
     db.execute_batch("REPLACE INTO jraft_header VALUES(1, 'old')").unwrap();
     drop(db);
@@ -272,6 +272,21 @@ fn exceeded_quota_is_full_disk() {
         write(&store, SMALL_ROW).unwrap();
     }
     assert_eq!(count(&store), Ok(4));
+}
+
+#[test]
+fn index_of_log_in_heap_needs_no_file() {
+    // The second one must not get the registration of the first.
+    let has_index_file = [WalIndex::File, WalIndex::Heap].map(|index| {
+        let (disk, store) = Disk::with_store();
+        drop(store);
+        drop(fs::remove_file(disk.path("state.sqlite-shm")));
+        let vfs = Vfs::for_database(&disk.path(DATABASE), Fsyncs::default(), index).unwrap();
+        let db = vfs.connect(&disk.path(DATABASE), OpenFlags::default()).unwrap();
+        db.execute_batch(SMALL_ROW).unwrap();
+        disk.path("state.sqlite-shm").exists()
+    });
+    assert_eq!(has_index_file, [true, false]);
 }
 
 /// Runs `work`, and returns the directory of each temporary file that it has written.
@@ -309,6 +324,8 @@ fn large_work_uses_temporary_files_beside_its_own_database() {
 #[test]
 fn lost_write_of_temporary_file_fails_its_statement() {
     let (_disk, store) = Disk::with_store();
+    // A lost write of zeros would change nothing.
+    write(&store, "UPDATE t SET value = randomblob(1000000)").unwrap();
     write(&store, &"INSERT INTO t SELECT randomblob(1000000) FROM t;".repeat(3)).unwrap();
     LOSES_TEMPORARY_WRITES.set(true);
     let error = write(&store, "CREATE INDEX large ON t(value)").unwrap_err();

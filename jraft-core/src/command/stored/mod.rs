@@ -82,8 +82,10 @@ impl HostedMachine for StoredHost {
             self.database.upgrade(log)?;
         }
         // A killed process may have left transactions that are not durable.
-        self.database.sync()()?;
-        Ok(Some(self.stored))
+        match self.database.sync()() {
+            Err(error) if !error.is_corruption() => Err(error),
+            _ => Ok(Some(self.stored)),
+        }
     }
 
     fn corruption(&self) -> Option<String> {

@@ -14,14 +14,12 @@ use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::path::Path;
 
+use jraft_spi::storage::is_disk_full;
+
 use super::{Salt, word_at};
-use crate::system_file::WAL_INDEX_HEADERS_BYTES;
+use crate::system_file::WalIndexHeaders;
 
 const MARK_BYTES: usize = 16;
-/// The offsets of `aSalt` and `nBackfillAttempted` in the wal-index:
-/// <https://sqlite.org/walformat.html#the_wal_index_header>.
-const SALT_OFFSET: usize = 32;
-const FRAMES_OFFSET: usize = 128;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Mark {
@@ -31,12 +29,8 @@ pub(crate) struct Mark {
 
 impl Mark {
     /// Returns the mark for the checkpoint that is running.
-    pub(crate) fn from_wal_index(headers: &[u8; WAL_INDEX_HEADERS_BYTES]) -> Self {
-        let has_field = "the headers must have this field";
-        Self {
-            salt: *headers[SALT_OFFSET..].first_chunk().expect(has_field),
-            frames: u32::from_ne_bytes(*headers[FRAMES_OFFSET..].first_chunk().expect(has_field)),
-        }
+    pub(crate) fn from_wal_index(headers: &WalIndexHeaders) -> Self {
+        Self { salt: headers.salt(), frames: headers.frames_in_checkpoint() }
     }
 
     fn encode(self) -> Vec<u8> {
@@ -51,18 +45,26 @@ impl Mark {
 }
 
 /// Stays open, so that a checkpoint needs no new file descriptor.
+///
+/// It is `None` if a full disk has prevented its creation, which must not prevent a start. A
+/// database without checksums, which is then not converted either, needs no marks.
 #[derive(Debug)]
-pub(crate) struct MarkFile(File);
+pub(crate) struct MarkFile(Option<File>);
 
 impl MarkFile {
     /// Opens or creates the file, and returns its mark if it has an intact one. The caller must
     /// fsync the directory.
     pub(crate) fn open(path: &Path) -> io::Result<(Self, Option<Mark>)> {
         let mut options = File::options();
-        let mut file =
-            Self(options.read(true).write(true).create(true).truncate(false).open(path)?);
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        let mut file = match options.read(true).write(true).create(true).open(path) {
+            Err(error) if is_disk_full(&error) => return Ok((Self(None), None)),
+            result => result?,
+        };
         let mut bytes = [0; MARK_BYTES];
-        let mark = file.0.read_exact(&mut bytes).ok().and_then(|()| Mark::decode(&bytes));
+        let mark = file.read_exact(&mut bytes).ok().and_then(|()| Mark::decode(&bytes));
+        let file = Self(Some(file));
         if mark.is_none() {
             // This only allocates the block, for a checkpoint on a full disk.
             drop(file.write(Mark::default()));
@@ -72,12 +74,12 @@ impl MarkFile {
 
     /// SQLite runs one checkpoint at a time, so no other call moves the position of the file.
     pub(crate) fn write(&self, mark: Mark) -> io::Result<()> {
-        let mut file = &self.0;
+        let Some(mut file) = self.0.as_ref() else { return Ok(()) };
         file.rewind()?;
         file.write_all(&mark.encode())
     }
 
     pub(crate) fn sync(&self) -> io::Result<()> {
-        self.0.sync_data()
+        self.0.as_ref().map_or(Ok(()), File::sync_data)
     }
 }
