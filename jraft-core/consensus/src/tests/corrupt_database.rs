@@ -41,7 +41,7 @@ fn awaiting_members(group: &Group) -> Vec<usize> {
 fn follower_serves_until_leader_has_passed_check() {
     let mut group = group_with_corrupt(&[1]);
     let status = report(&group, 1);
-    assert!(status.is_ready(), "{:?}", status.checks);
+    assert!(status.is_ready(), "{status:?}");
     assert!(status.database_problems[0].contains("b:1 is corrupt: page 7"));
     assert!(awaiting_members(&group).is_empty());
 
