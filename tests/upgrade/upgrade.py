@@ -38,6 +38,7 @@ WRITES_BETWEEN_STEPS = 300
 # Longer than a leader waits before it records new versions.
 RECORDING_SECONDS = 6
 REFUSAL_SECONDS = 1
+CONVERTED_DATABASE_REFUSAL = "no such column: value"
 
 
 def current_protocol_version() -> int:
@@ -95,9 +96,18 @@ class Upgrade:
             answer = deployment.admin(tool, "can-restart", must_succeed=False)
             is_refused = answer.returncode == 1 and answer.stdout.startswith("No.")
             require(is_refused, f"while a process is down, {tool.name} answers: {answer}")
+        if build is self.old and self.has_converted_database():
+            self.start_and_expect_refusal(number, CONVERTED_DATABASE_REFUSAL)
+            shutil.rmtree(deployment.data / str(number) / "database")
         deployment.start(build, [number])
         deployment.wait_until_listening()
         self.await_writes()
+
+    def has_converted_database(self) -> bool:
+        """Returns whether the new build adds checksums, which the old one cannot maintain."""
+        source = f"{self.old.name}:jraft-core/db/vfs/src/page.rs"
+        lookup = run("git", "-C", ROOT, "cat-file", "-e", source, must_succeed=False)
+        return self.deployment.kind.startswith("sqlite") and lookup.returncode != 0
 
     def check_mixed_builds(self, old_member: int) -> None:
         """Lets each build lead the other, and repair it."""
@@ -133,12 +143,21 @@ class Upgrade:
     def check_rollback_is_refused(self) -> None:
         self.deployment.wait_until_healthy(self.new)
         self.deployment.stop([0])
-        self.deployment.start(self.old, [0])
-        refusal = "the group uses protocol version"
-        wait_until("the old build refuses the data", lambda: refusal in self.processes.log(0))
-        self.deployment.kill([0])
+        is_converted = self.has_converted_database()
+        self.start_and_expect_refusal(
+            0, CONVERTED_DATABASE_REFUSAL if is_converted else "the group uses protocol version"
+        )
         self.deployment.start(self.new, [0])
         self.await_writes()
+
+    def start_and_expect_refusal(self, number: int, refusal: str) -> None:
+        earlier_log = self.processes.log(number)
+        self.deployment.start(self.old, [number])
+        wait_until(
+            "the old build refuses the data",
+            lambda: refusal in self.processes.log(number).removeprefix(earlier_log),
+        )
+        self.deployment.kill([number])
 
     def check_newer_client_is_refused(self) -> None:
         deployment = self.deployment

@@ -19,7 +19,6 @@ on_each_table!(
     read_on_follower_fails_and_it_is_repaired,
     follower_that_halts_at_bad_page_is_repaired,
     leader_rejects_command_hands_over_and_is_repaired,
-    command_with_request_id_is_retried_on_next_leader,
     member_that_cannot_open_its_database_is_repaired,
     check_finds_bad_page_in_cold_data,
     members_that_are_all_corrupt_serve_other_pages,
@@ -107,17 +106,18 @@ fn follower_that_halts_at_bad_page_is_repaired<S: Table>() {
 
 fn leader_rejects_command_hands_over_and_is_repaired<S: Table>() {
     let (cluster, contents) = with_corrupt::<S>(0);
-    assert_rejected_for_bad_page(cluster.member(1).propose(add(KEYS[0])));
+    let id = cluster.member(1).new_request_id();
+    let propose = || cluster.member(1).propose_once(id, add(KEYS[0]));
+    match propose() {
+        rejected @ Err(Error::Rejected(_)) => assert_rejected_for_bad_page(rejected),
+        // The handover was faster than the rejection, so the next leader has got the command.
+        result => assert_contains(result.unwrap_err(), "k1 exists"),
+    }
     await_repair(&cluster, 0);
     assert!(!cluster.member(0).node().is_leader());
+    // The rejection was not stored as the reply.
+    assert_contains(propose().unwrap_err(), "k1 exists");
     assert_eq!(cluster.contents(), contents);
-}
-
-/// The rejection is not stored as the reply.
-fn command_with_request_id_is_retried_on_next_leader<S: Table>() {
-    let (cluster, _) = with_corrupt::<S>(0);
-    let id = cluster.member(1).new_request_id();
-    assert_contains(cluster.member(1).propose_once(id, add(KEYS[0])).unwrap_err(), "k1 exists");
 }
 
 fn member_that_cannot_open_its_database_is_repaired<S: Table>() {

@@ -7,7 +7,6 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{fs, thread};
 
-use jraft_core::admin::CliService;
 use jraft_core::backup::{BackupError, Target};
 use jraft_core::client::Client;
 use jraft_core::memory::Network;

@@ -145,6 +145,25 @@ impl<const V: u32> Group<V> {
 }
 
 #[test]
+fn deepest_nesting_fits_into_stack() {
+    let group = Group::new();
+    let like = |wildcards: u32| {
+        let text = format!("printf('%.*c', {wildcards}, 'a')");
+        format!("SELECT {text} LIKE replace({text}, 'a', '%a')")
+    };
+    let sum = |terms: usize| format!("SELECT 1{}", " + 0".repeat(terms - 1));
+    for (deepest, too_deep, error) in [
+        (like(25_000), like(25_001), "pattern too complex"),
+        (sum(1000), sum(1001), "maximum depth 1000"),
+    ] {
+        assert_eq!(group.value(&deepest), SqlValue::Integer(1));
+        group.write(&format!("INSERT INTO prices(cents) {deepest}")).unwrap();
+        assert_contains(group.query(&too_deep).unwrap_err(), error);
+    }
+    wait_until(|| group.has_equal_hashes());
+}
+
+#[test]
 fn script_takes_effect_on_all_members_or_on_none() {
     let group = Group::new();
     let script = "BEGIN; INSERT INTO prices VALUES(1, 5), (2, 7); CREATE TABLE t(a);

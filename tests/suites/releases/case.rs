@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use jraft_cluster::BoxError;
 use jraft_cluster::admin::{Admin, RestoreOptions};
 use jraft_core::backup::Target;
-use jraft_core::{GroupId, Runtime};
+use jraft_core::{GroupId, Runtime, RuntimeOptions};
 use jraft_tests::world::World;
 use serde::Deserialize;
 use tempfile::TempDir;
@@ -58,6 +58,7 @@ impl Cases {
             running: Vec::new(),
             world: World::with_virtual_time(),
             deployment: self.deployment,
+            options: runtime_options(),
             peers,
             has_seeds,
             known,
@@ -71,6 +72,7 @@ pub(super) struct Case {
     running: Vec<Running>,
     pub(super) world: World,
     pub(super) deployment: Deployment,
+    pub(super) options: RuntimeOptions,
     peers: String,
     has_seeds: bool,
     /// What the deployment must hold now.
@@ -91,7 +93,7 @@ impl Case {
 
     /// Returns the runtime of a new process.
     pub(super) fn runtime(&self) -> Runtime {
-        self.world.runtime().options(runtime_options()).build().unwrap()
+        self.world.runtime().options(self.options.clone()).build().unwrap()
     }
 
     pub(super) fn admin(&self) -> Admin {
@@ -127,6 +129,12 @@ impl Case {
         for running in self.running.drain(..) {
             self.world.block_on(running.shutdown()).unwrap();
         }
+    }
+
+    /// Returns the problems of the databases in the running processes.
+    pub(super) fn database_problems(&self) -> Vec<String> {
+        let nodes = self.running.iter().flat_map(|running| running.runtime.nodes());
+        nodes.flat_map(|node| node.report().database_problems).collect()
     }
 
     /// Checks that every running member has the known data, and that a retry changes nothing.

@@ -14,7 +14,7 @@ use jraft_tests::world::World;
 
 use super::case::{Case, Cases, UPGRADE_TIME, back_up_group};
 use super::subject::apps::VERSION;
-use super::subject::deployment::Deployment;
+use super::subject::deployment::{Deployment, runtime_options};
 use super::subject::sqlite::InSqlite;
 
 /// Returns the protocol version in the backup of a group, from the file of the library state.
@@ -89,35 +89,85 @@ fn recorded_extensions(case: &Case, member: usize) -> i64 {
     db.query_row("SELECT count(*) FROM jraft_extensions", [], |row| row.get(0)).unwrap()
 }
 
-/// The first start rebuilds indexes, and the new protocol version records the SQL functions. Both
-/// only append to SQLite's write-ahead log, without an fsync, so a power loss can leave any prefix
-/// of that. The crash tests of `jraft-storage` cover the Raft log.
+/// Returns whether the pages of each member's file have room for a checksum.
+fn have_checksums(case: &Case) -> [bool; 3] {
+    read_all(case, "").map(|file| file[20] != 0)
+}
+
+fn assert_starts_and_migrates(case: &mut Case) {
+    case.start(&[0, 1, 2]).unwrap();
+    case.verify();
+    case.world.wait(UPGRADE_TIME);
+    case.stop();
+    assert_eq!(have_checksums(case), [true; 3]);
+    assert_eq!([0, 1, 2].map(|member| recorded_extensions(case, member)), [3; 3]);
+}
+
+/// The conversion builds a copy, empties the old write-ahead log, deletes it, and renames the copy.
+#[test]
+fn power_loss_during_conversion_loses_nothing() {
+    let cases = Cases::unpack("a44bd61a", Deployment::Sqlite);
+    let mut converted = cases.get("killed");
+    assert_starts_and_migrates(&mut converted);
+
+    let mut case = cases.get("killed");
+    let path = |member, suffix| case.path(database_file(member, suffix));
+    for (member, copy) in read_all(&converted, "").iter().enumerate() {
+        let len = if member == 0 { copy.len() / 2 } else { copy.len() };
+        fs::write(path(member, "-import"), &copy[..len]).unwrap();
+    }
+    for member in [1, 2] {
+        let db = Connection::open(path(member, "")).unwrap();
+        db.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
+        db.close().unwrap();
+    }
+    fs::write(path(1, "-wal"), []).unwrap();
+    assert!(!path(2, "-wal").exists());
+    assert_starts_and_migrates(&mut case);
+}
+
+/// The new protocol version records the SQL functions. That only appends to SQLite's write-ahead
+/// log, without an fsync, so a power loss can leave any prefix of that. The crash tests of
+/// `jraft-storage` cover the Raft log.
 #[test]
 fn power_loss_during_migration_of_first_sqlite_tables_loses_nothing() {
     let cases = Cases::unpack("a44bd61a", Deployment::Sqlite);
     let mut migrated = cases.get("killed");
-    let old_files = read_all(&migrated, "");
-    let old_logs = read_all(&migrated, "-wal");
     migrated.start(&[0, 1, 2]).unwrap();
+    let converted_files = read_all(&migrated, "");
     migrated.world.wait(UPGRADE_TIME);
-    let new_logs = read_all(&migrated, "-wal");
-    assert!(read_all(&migrated, "") == old_files);
-    assert!(new_logs.iter().zip(&old_logs).all(|(new, old)| new.starts_with(old)));
+    let logs = read_all(&migrated, "-wal");
+    assert!(read_all(&migrated, "") == converted_files);
 
-    let added_bytes = new_logs.iter().zip(&old_logs).map(|(new, old)| new.len() - old.len());
-    let added_bytes = added_bytes.max().unwrap();
-    assert!(added_bytes >= 4 * FRAME_BYTES);
-    for surviving_bytes in (0..=added_bytes).step_by(FRAME_BYTES / 2) {
+    let log_bytes = logs.iter().map(Vec::len).max().unwrap();
+    assert!(log_bytes >= 4 * FRAME_BYTES);
+    for surviving_bytes in (0..=log_bytes).step_by(FRAME_BYTES / 2) {
         let mut case = cases.get("killed");
         fs::remove_dir_all(case.path("data")).unwrap();
         copy_dir(&migrated.path("data"), &case.path("data"));
-        for (member, (new, old)) in new_logs.iter().zip(&old_logs).enumerate() {
-            let len = new.len().min(old.len() + surviving_bytes);
-            fs::write(case.path(database_file(member, "-wal")), &new[..len]).unwrap();
+        for (member, log) in logs.iter().enumerate() {
+            let len = log.len().min(surviving_bytes);
+            fs::write(case.path(database_file(member, "-wal")), &log[..len]).unwrap();
         }
-        case.start(&[0, 1, 2]).unwrap();
-        case.verify();
-        case.stop();
-        assert_eq!([0, 1, 2].map(|member| recorded_extensions(&case, member)), [3; 3]);
+        assert_starts_and_migrates(&mut case);
     }
+}
+
+#[test]
+fn database_without_room_for_conversion_serves_and_is_converted_later() {
+    let mut case = Cases::unpack("00c3e06d", Deployment::Sqlite).get("killed");
+    case.options.min_free_disk_bytes = 1 << 60;
+    case.start(&[0, 1, 2]).unwrap();
+    case.verify();
+    case.world.wait(UPGRADE_TIME);
+    let problems = case.database_problems();
+    let is_expected = |problem: &String| {
+        problem.contains("the database is unprotected") && problem.contains("a copy needs")
+    };
+    assert!(problems.len() == 3 && problems.iter().all(is_expected), "{problems:?}");
+    case.stop();
+    assert_eq!(have_checksums(&case), [false; 3]);
+
+    case.options = runtime_options();
+    assert_starts_and_migrates(&mut case);
 }

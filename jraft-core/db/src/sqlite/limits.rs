@@ -1,10 +1,15 @@
-//! The limits that keep one statement from exhausting the memory or the stack of a member.
+//! The limits that keep one statement from exhausting the memory of a member.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use rusqlite::limits::Limit;
 use rusqlite::{Connection, Error, ErrorCode, Result, ffi};
 
+use super::errors::sql_error;
+use super::sql;
+
+/// SQLite needs up to 100 bytes to compile a token, but no more for a literal than its length.
+const MAX_TOKENS: usize = 1_000_000;
 /// Twice the largest log entry that the default options allow.
 const MIN_VALUE_LIMIT_BYTES: u32 = 64 << 20;
 /// SQLite's own limit.
@@ -37,6 +42,21 @@ impl ValueLimit {
 
     pub(super) fn apply(&self, db: &Connection) {
         set_value_limit(db, self.bytes());
+    }
+
+    /// Fails if `statement` is too long to be compiled.
+    ///
+    /// SQLite's own limit would also apply to the stored schema, and to the statements in the log.
+    pub(super) fn check_statement(&self, statement: &str) -> Result<()> {
+        let bytes = self.bytes();
+        if statement.len() <= bytes as usize && !sql::has_more_tokens_than(statement, MAX_TOKENS) {
+            return Ok(());
+        }
+        let message = format!(
+            "statement too long: it may have {bytes} bytes and {MAX_TOKENS} tokens; divide it, or \
+             pass its data as parameters"
+        );
+        Err(sql_error(message))
     }
 
     /// Adds the limit to an error about it.

@@ -103,6 +103,27 @@
 //! A member halts, and names the statement, if a write changes other rows than on the leader. Only
 //! the periodic hash check detects other values in the same rows.
 //!
+//! # Limits
+//!
+//! A statement that exceeds one of these fails at once, in a [`Transaction`] and in a [`View`]:
+//!
+//! | what | limit |
+//! | - | - |
+//! | a string, a blob or a row, also an intermediate one | 64 MiB |
+//! | a statement | 64 MiB, and 1,000,000 tokens, such as names, literals and commas |
+//! | the nesting of expressions, of subqueries and views, and of triggers | 1,000 levels each |
+//! | the terms of a `UNION` | 500 |
+//! | the columns of a table or a result | 2,000 |
+//! | the parameters of a statement | 32,766 |
+//! | a pattern of `LIKE` or `GLOB` | 50,000 bytes |
+//!
+//! The 64 MiB rise to twice the size of the largest log entry that the options allow, and of the
+//! largest row in a snapshot or an older database. A value that is stored therefore stays readable.
+//!
+//! These limits do not bound their product. A query with many columns of 64 MiB, or with a chain of
+//! subqueries that each repeat a column of the previous one, can still exhaust the memory or the
+//! stack. Do not run SQL from untrusted users.
+//!
 //! # Resources
 //!
 //! A transaction needs twice as much free disk space as the pages that it changes or adds, and
@@ -117,7 +138,7 @@
 //! SQLite's write-ahead log grows for as long as some read is running. At 32 MiB, and whenever it
 //! has doubled, commands wait for up to a second so that the reads can end. Once it is also larger
 //! than the database, or exceeds 8 MiB while space is low, reads that last for more than two
-//! seconds are interrupted. The space returns when their closures do. A group holds five open
+//! seconds are interrupted. The space returns when their closures do. A group holds six open
 //! files, and two for each concurrent read.
 //!
 //! In a [`Transaction`], query plans do not depend on the values of parameters. `LIKE ?1` therefore
@@ -127,9 +148,17 @@
 //!
 //! A failed fsync stops the member. When it starts again, it writes the affected pages again.
 //!
-//! A member stops if any read or the periodic hash check finds a malformed page. But SQLite's pages
-//! have no checksums. Only the hash check detects a changed value, which a snapshot can meanwhile
-//! copy to other members. Prefer a file system with checksums.
+//! Every page has a checksum, in the database and in its write-ahead log. A bad page fails the read,
+//! the command or the backup that meets it, even if the application ignores the error. The periodic
+//! hash check reads all pages that are in use. If another member is intact, the corrupt one is
+//! repaired from it. Otherwise, nothing is deleted, and the other pages stay available.
+//!
+//! Other programs, such as `sqlite3`, can read the file of a stopped member. The pages that they
+//! write have no checksums, and count as corrupt.
+//!
+//! A database from before the checksums is converted when its member starts, and keeps its row IDs.
+//! That needs space for a copy. Without it, the member serves, and its status says that the database
+//! is unprotected.
 //!
 //! An index that does not match its table is *stale*. A change to a function or a collation can
 //! cause that on all members at once, so it is not treated as corruption. Statements that use the
@@ -457,7 +486,7 @@ impl Store for Sqlite {
         {
             problems.push(format!(
                 "the database is unprotected: its pages have no checksums, because its conversion \
-                 has failed: {reason}. The next start of this member tries again"
+                 has failed: {reason}. The next start or repair of this member tries again"
             ));
         }
         problems

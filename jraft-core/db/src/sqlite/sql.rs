@@ -138,6 +138,10 @@ pub(super) fn trim_start(sql: &str) -> &str {
     rest
 }
 
+pub(super) fn has_more_tokens_than(sql: &str, count: usize) -> bool {
+    sql.len() > count && Tokens(sql).nth(count).is_some()
+}
+
 pub(super) fn changes_schema(statement: &str) -> bool {
     starts_with_any_of(statement, &["create", "drop", "alter", "reindex"])
 }

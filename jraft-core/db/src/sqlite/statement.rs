@@ -42,6 +42,7 @@ impl<'a> Statement<'a> {
             recorder.before_statement(writer)?;
             Ok(recorder.call())
         })?;
+        transaction.writer().value_limit.check_statement(sql)?;
         let may_be_directive =
             call.kind == CallKind::Migration || sql::starts_with_any_of(sql, &["analyze"]);
         if may_be_directive && let Some(directive) = Directive::parse(sql) {

@@ -64,7 +64,8 @@ impl Read {
 impl View {
     /// Prepares one statement.
     pub fn prepare(&self, sql: &str) -> Result<CachedStatement<'_>> {
-        let Reader { db, rules, .. } = self.reader();
+        let Reader { db, rules, value_limit } = self.reader();
+        value_limit.check_statement(sql)?;
         rules.take_refusal();
         db.prepare_cached(sql::trim_start(sql)).map_err(|error| rules.explain(error))
     }

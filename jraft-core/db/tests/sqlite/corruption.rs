@@ -22,7 +22,7 @@ const ROW_1: &str = "SELECT a FROM t WHERE rowid = 1";
 fn filled() -> Member {
     let member = Member::with_schema(&format!(
         "CREATE TABLE t AS {NUMBERS} SELECT 'row ' || i || ' end' AS a FROM n LIMIT 1000;
-         CREATE INDEX i ON t(lower(a));
+         CREATE INDEX i ON t(upper(a));
          CREATE TABLE large AS SELECT printf('%.20000c', 'x') || 'last byte' AS a;
          CREATE VIRTUAL TABLE words USING fts5(a); INSERT INTO words VALUES('needle');
          ANALYZE"
@@ -264,7 +264,11 @@ fn random_damage_gives_error_or_data_of_some_commit() {
         let name = [DATABASE, WAL][seed as usize % 2];
         let is_at_rest = rng.bool();
         let mut damage = |path| damage::randomly(path, 50 * PAGE_BYTES, &mut rng);
-        let copy = after_crash(&member, |dir| drop(is_at_rest.then(|| damage(dir.join(name)))));
+        let copy = after_crash(&member, |dir| {
+            if is_at_rest {
+                damage(dir.join(name));
+            }
+        });
         if !is_at_rest {
             damage(copy.file(name));
         }

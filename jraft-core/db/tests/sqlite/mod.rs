@@ -12,6 +12,7 @@ mod migrations;
 mod parameters;
 mod reads;
 mod replay;
+mod sizes;
 mod stale_indexes;
 mod statistics;
 mod virtual_tables;

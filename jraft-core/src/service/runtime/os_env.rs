@@ -14,7 +14,7 @@ use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Sp
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 
-use super::pool::Pool;
+use super::pool::{Pool, application_thread};
 use crate::platform::{self, uptime};
 use crate::service::block_on::block_on;
 use crate::sync::panic_text;
@@ -69,7 +69,7 @@ pub(in crate::service) fn start_thread(
     name: &str,
     task: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
-    std::thread::Builder::new().name(name.to_owned()).spawn(move || block_on(task)).map(drop)
+    application_thread(name).spawn(move || block_on(task)).map(drop)
 }
 
 fn entropy() -> u64 {

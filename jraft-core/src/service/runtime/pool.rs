@@ -30,6 +30,14 @@ const MANY_THREADS: usize = 16;
 const LONG_WAIT: Duration = Duration::from_millis(10);
 /// A thread exits after this long without a task, unless it is the only idle one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The stack of a main thread on Linux, which C libraries expect. Within its default limits, SQLite
+/// can overflow the 2 MiB that Rust gives a thread.
+const STACK_BYTES: usize = 8 << 20;
+
+/// Prepares a thread that runs the application's code.
+pub(super) fn application_thread(name: &str) -> thread::Builder {
+    thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES)
+}
 
 pub(super) struct Pool {
     state: Mutex<State>,
@@ -200,7 +208,7 @@ impl Pool {
                 pool.drain_queue(number);
             }
         };
-        thread::Builder::new().name("jraft-worker".to_owned()).spawn(run).map(drop)
+        application_thread("jraft-worker").spawn(run).map(drop)
     }
 
     /// Runs tasks until the queue is empty, and then registers the thread as idle.
