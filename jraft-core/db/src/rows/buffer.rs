@@ -26,22 +26,10 @@ impl Buffers {
         self.by_group.get(group).cloned().unwrap_or_default()
     }
 
-    /// Removes and returns the changes of `group`. They still count as written bytes.
-    pub(super) fn take(&mut self, group: &GroupId) -> Buffer {
-        let buffer = self.by_group.remove(group).unwrap_or_default();
-        self.rows -= buffer.rows.size();
-        buffer
-    }
-
     pub(super) fn append(&mut self, group: &GroupId, changes: &Buffer) {
         let buffer = self.by_group.entry(group.clone()).or_default();
         self.rows -= buffer.rows.size();
-        for (start, end) in &changes.cleared {
-            buffer.clear(start.clone()..end.clone());
-        }
-        for (key, value) in &changes.rows {
-            buffer.set(key.clone(), value.clone());
-        }
+        buffer.append(changes);
         self.rows += buffer.rows.size();
         self.written_bytes += changes.written_bytes;
     }
@@ -59,6 +47,15 @@ pub(super) struct Buffer {
 }
 
 impl Buffer {
+    pub(super) fn append(&mut self, changes: &Self) {
+        for (start, end) in &changes.cleared {
+            self.clear(start.clone()..end.clone());
+        }
+        for (key, value) in &changes.rows {
+            self.set(key.clone(), value.clone());
+        }
+    }
+
     pub(super) fn set(&mut self, key: Bytes, value: Option<Bytes>) {
         self.written_bytes +=
             CHANGE_OVERHEAD_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len);

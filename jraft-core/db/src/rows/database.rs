@@ -1,6 +1,6 @@
 //! The state that the groups of a database share with its writer thread.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -45,8 +45,6 @@ pub(super) struct State {
     pub(super) active: Buffers,
     /// The previous buffer, while it is being written.
     pub(super) flushing: Buffers,
-    /// The active and the flushing buffer of each group whose flush has met a bad page.
-    stalled: BTreeMap<GroupId, [Buffer; 2]>,
     /// The groups that have [left](super::placement) the file, because it is corrupt.
     pub(super) left: BTreeSet<GroupId>,
     /// `None` while the file is compacted in place, or if it is too corrupt to open.
@@ -83,13 +81,6 @@ impl State {
         by_rows.max(bytes as f64 / FLUSH_BYTES as f64) / 2.0
     }
 
-    /// Keeps the changes of `group` in memory for good, and rejects its further commits.
-    pub(super) fn stall(&mut self, group: GroupId) {
-        let buffers = [self.active.take(&group), self.flushing.take(&group)];
-        let previous = self.stalled.insert(group, buffers);
-        assert!(previous.is_none(), "a stalled group has nothing to flush");
-    }
-
     fn has_changes_of(&self, group: &GroupId) -> bool {
         self.active.by_group.contains_key(group) || self.flushing.by_group.contains_key(group)
     }
@@ -101,13 +92,14 @@ impl Database {
     }
 
     /// Returns the buffers, newest first, and the file beneath them.
-    pub(super) fn contents(&self, group: &GroupId) -> io::Result<([Buffer; 2], Arc<FileView>)> {
+    pub(super) fn contents(&self, group: &GroupId) -> io::Result<([Buffer; 3], Arc<FileView>)> {
         let state = self.wait_until(|state| state.file.is_some() || self.is_read_only())?;
         let Some(file) = state.file.clone() else { return Err(self.corruption()) };
-        let buffers = match state.stalled.get(group) {
-            Some(buffers) => buffers.clone(),
-            None => [state.active.changes_of(group), state.flushing.changes_of(group)],
-        };
+        let buffers = [
+            state.active.changes_of(group),
+            state.flushing.changes_of(group),
+            file.displaced.clone(),
+        ];
         Ok((buffers, file))
     }
 
@@ -154,13 +146,13 @@ impl Database {
         }
     }
 
-    /// Replaces the active buffer with an empty one, and returns its groups and their changes.
-    pub(super) fn start_flush(&self, state: &mut State) -> (Vec<GroupId>, Vec<Buffer>) {
+    /// Replaces the active buffer with an empty one, and returns the changes of each group.
+    pub(super) fn start_flush(&self, state: &mut State) -> Vec<Buffer> {
         assert!(state.flushing.by_group.is_empty(), "the previous flush has been published");
         state.flushing = mem::take(&mut state.active);
         state.cancel_delays();
         self.access.flushed_rows.store(0, Ordering::Relaxed);
-        state.flushing.by_group.clone().into_iter().unzip()
+        state.flushing.by_group.values().cloned().collect()
     }
 
     pub(super) fn sync(&self, group: &GroupId) -> io::Result<()> {
@@ -231,9 +223,7 @@ impl Database {
         group: &GroupId,
         is_ready: impl Fn(&State) -> bool,
     ) -> io::Result<MutexGuard<'_, State>> {
-        let is_rejected = |state: &State| {
-            self.is_read_only() || state.stalled.contains_key(group) || state.left.contains(group)
-        };
+        let is_rejected = |state: &State| self.is_read_only() || state.left.contains(group);
         let state = self.wait_until(|state| is_ready(state) || is_rejected(state))?;
         if is_rejected(&state) { Err(self.corruption()) } else { Ok(state) }
     }

@@ -13,12 +13,12 @@ use bytes::Bytes;
 use jraft_core::internal::platform::{allocated_bytes, private_file, unallocated_bytes};
 use redb::{CompactionMode, ReadableDatabase, ReadableTable, TableDefinition};
 
-use super::DATA;
 use super::backend::{Backend, FileAccess, page_position};
 use super::bad_page::{self, unless_corrupt};
 use super::buffer::Buffer;
 use super::commit::Commit;
 use super::file_view::FileView;
+use super::{DATA, displaced};
 
 pub(super) type Slice = &'static [u8];
 /// The space that the rows of each group take in full pages, by the name of the group.
@@ -59,7 +59,7 @@ pub(super) fn open_or_create(path: &Path) -> io::Result<Arc<File>> {
 pub(super) struct RowFile {
     redb: Arc<redb::Database>,
     file: Arc<File>,
-    access: Arc<FileAccess>,
+    pub(super) access: Arc<FileAccess>,
     /// The size of all rows.
     pub(super) live_bytes: u64,
     /// The maximum of `live_bytes` since the file was created or compacted.
@@ -102,12 +102,16 @@ impl RowFile {
 
     /// Writes `changes` atomically and durably. After an error, the file cannot be written again.
     pub(super) fn write(&mut self, changes: &[Buffer]) -> io::Result<()> {
-        self.try_write(changes)?.or_else(|_| self.access.check_intact())
+        self.try_write(changes, /* displaced */ None)?.or_else(|_| self.access.check_intact())
     }
 
     /// Like [`Self::write`], but if one of `changes` meets a bad page, writes nothing and returns
-    /// its position. The file can then still be written.
-    pub(super) fn try_write(&mut self, changes: &[Buffer]) -> io::Result<Result<(), usize>> {
+    /// its position. The file can then still be written. Also replaces the [`displaced`] changes.
+    pub(super) fn try_write(
+        &mut self,
+        changes: &[Buffer],
+        displaced: Option<&Buffer>,
+    ) -> io::Result<Result<(), usize>> {
         let access = Arc::clone(&self.access);
         with_redb(&access, || {
             let mut transaction = self.redb.begin_write()?;
@@ -124,6 +128,9 @@ impl RowFile {
                 }
             }
             drop(table);
+            if let Some(changes) = displaced {
+                displaced::store(&transaction, changes)?;
+            }
             self.write_sizes(&transaction, change)?;
             Ok(Ok(transaction.commit()?))
         })

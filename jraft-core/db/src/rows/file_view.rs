@@ -9,7 +9,9 @@ use bytes::Bytes;
 use redb::{ReadableDatabase, ReadableTable};
 
 use super::bad_page::{is_corruption, unless_corrupt};
+use super::buffer::Buffer;
 use super::commit::Commit;
+use super::displaced;
 use super::file::{GroupSizes, PAGE_BYTES, ROWS, Slice, read_group_sizes, read_sizes, with_redb};
 
 /// A key and its value.
@@ -22,6 +24,8 @@ const MAX_BATCH_BYTES: usize = 64 << 10;
 /// The contents of the file after one write.
 pub(super) struct FileView {
     table: redb::ReadOnlyTable<Slice, Slice>,
+    /// Takes precedence over `table`, which the methods of this type read.
+    pub(super) displaced: Buffer,
     commit: Commit,
     /// Keeps the file open after a copy has replaced it.
     _redb: Arc<dyn Send + Sync>,
@@ -41,8 +45,14 @@ impl FileView {
         redb: Arc<impl ReadableDatabase + Send + Sync + 'static>,
         commit: Commit,
     ) -> io::Result<Arc<Self>> {
-        let table = with_redb(&commit.access, || Ok(redb.begin_read()?.open_table(ROWS)?))?;
-        Ok(Arc::new(Self { table, commit, _redb: redb }))
+        let (table, displaced) = with_redb(&commit.access, || {
+            let transaction = redb.begin_read()?;
+            Ok((transaction.open_table(ROWS)?, displaced::load(&transaction)?))
+        })?;
+        if displaced.written_bytes > 0 {
+            commit.access.report_corruption("a write has met a bad page");
+        }
+        Ok(Arc::new(Self { table, displaced, commit, _redb: redb }))
     }
 
     /// Opens a file that is no longer written. The sizes are empty if they are corrupt.

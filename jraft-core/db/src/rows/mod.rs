@@ -47,13 +47,14 @@
 //! read, command or export that needs it, and the other rows stay available. Each hash check reads
 //! all pages of its group, bypassing the cache.
 //!
-//! A write does not read its page until the buffer is flushed. If that page is bad, the changes of
-//! the group stay in memory, and its commits fail until it is repaired. Other groups continue. Once
-//! the file is known to be corrupt, a command that writes to a bad page fails instead, and so does
-//! one that deletes a row within a page of it. If redb's own tables are corrupt, or the file is
-//! truncated, the commits of all groups may fail. Without the header or the root of the B-tree,
-//! their reads fail too. With debug assertions, redb reads all pages at the start, so any page that
-//! is bad by then fails all commits.
+//! A write does not read its page until the buffer is flushed. If that page is bad, the change is
+//! persisted elsewhere in the file, and also stays in memory. Beyond 64 MiB of such changes, the
+//! commits of all groups fail. Once the file is known to be corrupt, a command that writes to a bad
+//! page fails instead, and so does one that deletes a row within a page of it.
+//!
+//! If redb's own tables are corrupt, or the file is truncated, the commits of all groups may fail.
+//! Without the header or the root of the B-tree, their reads fail too. With debug assertions, redb
+//! reads all pages at the start, so any page that is bad by then fails all commits.
 //!
 //! All groups of a corrupt file are repaired, because it cannot be shrunk or trusted again. Each
 //! moves to a new file when its repair starts. The corrupt file is deleted when the last group has
@@ -81,6 +82,7 @@ mod buffer;
 mod change;
 mod commit;
 mod database;
+mod displaced;
 mod file;
 mod file_view;
 mod fsync;

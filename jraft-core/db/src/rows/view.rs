@@ -17,9 +17,9 @@ use super::buffer::Buffer;
 use super::change::Change;
 use super::database::Database;
 use super::file_view::{Batch, FileView, MAX_BATCH_ROWS, Row};
+use super::group_range;
 use super::interrupt::{Interruption, ViewControl};
 use super::transaction::Transaction;
-use super::{HEADER, group_range, prefix};
 
 /// A consistent state of the rows of one group, in the lexicographic order of their keys.
 ///
@@ -30,15 +30,15 @@ use super::{HEADER, group_range, prefix};
 pub struct View {
     pub(super) prefix: Bytes,
     /// The changes of the transaction, if this is one, and then the committed ones, newest first.
-    pub(super) buffers: RefCell<[Buffer; 3]>,
+    pub(super) buffers: RefCell<[Buffer; 4]>,
     pub(super) control: Arc<ViewControl>,
     database: Arc<Database>,
 }
 
 impl View {
     pub(super) fn new(database: Arc<Database>, group: &GroupId, prefix: Bytes) -> io::Result<Self> {
-        let ([active, flushing], file) = database.contents(group)?;
-        let buffers = RefCell::new([Buffer::default(), active, flushing]);
+        let ([active, flushing, displaced], file) = database.contents(group)?;
+        let buffers = RefCell::new([Buffer::default(), active, flushing, displaced]);
         Ok(Self { prefix, buffers, control: ViewControl::new(file), database })
     }
 
@@ -95,19 +95,17 @@ impl View {
     }
 
     /// Fails if the file is known to be corrupt, and a flush of the recorded `writes` would meet a
-    /// bad page. That would stall the group, whereas this fails only their command.
+    /// bad page. That bounds the [displaced](super::displaced) changes.
     pub(super) fn check_flushable(&self, mut writes: &[u8]) -> io::Result<()> {
         if !self.database.access.is_corrupt() || writes.is_empty() {
             return Ok(());
         }
-        let group = self.group();
-        self.database.check_writable(&group)?;
+        self.database.check_writable(&self.group())?;
         let mut changes = Vec::new();
         while !writes.is_empty() {
             changes.push(Change::decode(&mut writes)?);
         }
         self.read_file(|file| {
-            file.get(&prefix(&group, HEADER))?;
             changes.into_iter().try_for_each(|change| match change {
                 Change::Put { key, .. } => file.get(&self.full_key(key)).map(drop),
                 Change::Delete { key } => file.read_for_deletion(&self.full_range(key..=key)),

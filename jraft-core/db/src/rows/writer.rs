@@ -15,6 +15,7 @@ use super::bad_page::unless_corrupt;
 use super::buffer::Buffer;
 use super::commit::Commit;
 use super::database::Database;
+use super::displaced::write_around_bad_pages;
 use super::file::{RowFile, all_keys, open_or_create};
 use super::file_view::{FileView, MAX_BATCH_ROWS};
 use super::view::successor;
@@ -205,14 +206,11 @@ impl Writer {
             return Ok(Vec::new());
         }
 
-        let (mut groups, mut changes) = self.database.start_flush(&mut state);
+        let changes = self.database.start_flush(&mut state);
         let commits = state.commits;
         drop(state);
 
-        while let Err(position) = self.write(&changes)? {
-            changes.remove(position);
-            self.database.state.lock().stall(groups.remove(position));
-        }
+        self.write(&changes)?;
         self.database.state.lock().durable_commits = commits;
         self.flushed_at = Instant::now();
         self.publish()?;
@@ -220,17 +218,17 @@ impl Writer {
     }
 
     /// Writes to the file, and tracks its spare space. A long export or one large flush would
-    /// otherwise leave the disk low on space for good. Returns what [`RowFile::try_write`] does.
-    fn write(&mut self, changes: &[Buffer]) -> io::Result<Result<(), usize>> {
+    /// otherwise leave the disk low on space for good.
+    fn write(&mut self, changes: &[Buffer]) -> io::Result<()> {
         let old_peak_bytes = self.file.peak_bytes;
         let old_file_bytes = self.file_bytes()?;
-        let outcome = self.file.try_write(changes)?;
+        write_around_bad_pages(&mut self.file, changes)?;
 
         // New rows take up to twice their size, because their pages may be half empty.
         let new_row_bytes = 2 * (self.file.peak_bytes - old_peak_bytes);
         let spare_bytes = self.file.spare_bytes + self.file_bytes()?;
         self.file.spare_bytes = spare_bytes.saturating_sub(old_file_bytes + new_row_bytes);
-        Ok(outcome)
+        Ok(())
     }
 
     /// Estimates the space that old views keep from being reused.
@@ -368,6 +366,9 @@ impl Writer {
         loop {
             let mut changes = self.flush_if_due()?;
             self.interrupt_oversized_reads()?;
+            if self.file.access.is_corrupt() {
+                return Ok(false);
+            }
             let view = self.file.view()?;
             let mut step = Buffer::default();
             let mut is_last = false;

@@ -367,22 +367,83 @@ fn bad_page_fails_only_the_calls_that_meet_it() {
 }
 
 #[test]
-fn blind_write_to_bad_page_stalls_only_its_group() {
-    let (member, [other, stalled]) = Member::with_groups(NO_CACHE);
+fn blind_write_to_bad_page_is_persisted() {
+    let (member, [other, store]) = Member::with_groups(NO_CACHE);
     member.damage_row("rows.redb", "b");
     let bad_key = row(BAD_ROW).0;
-    execute(&other, |db| db.put("key", "durable")).unwrap();
-    execute(&stalled, |db| ["", "0060"].into_iter().for_each(|key| db.put(key, "lost"))).unwrap();
-    assert_corrupt(stalled.sync());
-    assert_corrupt(stalled.commit(stalled.begin().unwrap(), b"header"));
-    assert_corrupt(record(&stalled, |db| db.put("key", "")));
-    assert_eq!(get(&stalled, &bad_key).unwrap().unwrap(), "lost");
+    execute(&store, |db| [&b""[..], &bad_key].iter().for_each(|key| db.put(key, "new"))).unwrap();
+    store.sync().unwrap();
+    execute(&store, |db| db.put("key", "later")).unwrap();
+    store.sync().unwrap();
     write(&other, [row(ROWS)]);
 
     let crashed = Member::from_image(&member.image(), NO_CACHE);
-    assert_eq!(get(&crashed.open("a"), b"key").unwrap().unwrap(), "durable");
-    assert_eq!(get(&crashed.open("b"), b"").unwrap(), None);
-    repair(&stalled, &model(&stalled));
+    let restarted = crashed.open("b");
+    assert_corrupt(restarted.maintain());
+    for (key, value) in [(&b""[..], "new"), (&bad_key, "new"), (b"key", "later")] {
+        assert_eq!(get(&restarted, key).unwrap().unwrap(), value);
+    }
+    repair(&store, &model(&store));
+}
+
+/// Commits `command` as a follower does, whatever pages it needs.
+fn commit(store: &Rows, command: impl Fn(&Transaction)) -> io::Result<()> {
+    let db = store.begin()?;
+    command(&db);
+    store.commit(db, b"header")
+}
+
+#[test]
+fn displaced_changes_match_model() {
+    for seed in 0..20 {
+        let rng = &mut Rng::with_seed(seed);
+        let (member, [mut store]) = Member::with_groups(NO_CACHE);
+        let mut model = model(&store);
+        member.damage_row("rows.redb", "a");
+        let mut written = Vec::new();
+        for step in 0..40_u8 {
+            let number = rng.u16(BAD_ROW - 30..BAD_ROW + 30);
+            let key = row(number).0;
+            let range = key.clone()..row(number + rng.u16(1..15)).0;
+            match rng.u8(..5) {
+                0 => {
+                    commit(&store, |db| db.clear_range(range.clone())).unwrap();
+                    model.retain(|key, _| !range.contains(key));
+                }
+                1 => {
+                    commit(&store, |db| db.delete(&key)).unwrap();
+                    model.remove(&key);
+                }
+                _ => {
+                    commit(&store, |db| db.put(&key, [step; 200])).unwrap();
+                    model.insert(key.clone(), vec![step; 200].into());
+                }
+            }
+            written.push(key);
+            if rng.bool() {
+                store.sync().unwrap();
+            }
+            if step % 20 == 19 {
+                drop(store);
+                store = member.open("a");
+            }
+            for key in &written {
+                assert_eq!(get(&store, key).unwrap().as_ref(), model.get(key), "seed {seed}");
+            }
+            read_what_remains(&store, &model, rng);
+        }
+    }
+}
+
+#[test]
+fn displaced_changes_have_limit() {
+    let (member, [store]) = Member::with_groups(NO_CACHE);
+    member.damage_row("rows.redb", "a");
+    let bad_key = row(BAD_ROW).0;
+    commit(&store, |db| db.put(&bad_key, vec![1; 64 << 20])).unwrap();
+    assert_corrupt(store.sync());
+    assert_corrupt(commit(&store, |db| db.put("key", "")));
+    assert_eq!(get(&store, &bad_key).unwrap().unwrap().len(), 64 << 20);
 }
 
 #[test]
