@@ -7,7 +7,7 @@
 #
 # Clients write continuously, and queries keep some of SQLite's checkpoints incomplete. A member
 # that exits is restarted, as by a supervisor. In each round the pool is full for 1.5 to 3 s. Then:
-# - All members are healthy again, without an operator.
+# - All members are healthy again, without an operator, unless ext4 has turned read-only.
 # - They are also healthy after a remount, which discards the pages that only the cache still had.
 # - Their states are equal, none reports lost or corrupt data, and no acknowledged write is lost.
 #
@@ -36,6 +36,10 @@ fill_pool() {
   for i in "${pooled[@]}"; do fstrim "$(mount_point "$i")"; done
   fallocate -l "$(($(df --output=avail -k "$work_dir/pool" | tail -1) - 16384))K" "$work_dir/pool/other"
   cat /dev/zero >>"$work_dir/pool/other" 2>/dev/null
+}
+is_pool_writable() { # a new block of an extent tree is the one kind of metadata that can be lost
+  local i
+  for i in "${pooled[@]}"; do touch "$(mount_point "$i")" 2>/dev/null || return; done
 }
 remount_pool() {
   local i
@@ -67,7 +71,11 @@ run_round() { # NUMBER
   supervise 10
   add "$peers" 10000
   supervise 20
-  check_within 20 "all members recover" has_recovered || return
+  if is_pool_writable; then
+    check_within 20 "all members recover" has_recovered || return
+  else
+    log "ext4 has lost a write of its own, and is read-only until the remount"
+  fi
   ((RANDOM % 2)) && signal=TERM || signal=KILL
   { kill -"$signal" "${pid[@]}"; wait "${pid[@]}"; } 2>/dev/null
   remount_pool

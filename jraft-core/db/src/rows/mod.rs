@@ -79,6 +79,7 @@
 mod backend;
 mod bad_page;
 mod buffer;
+mod cache_size;
 mod change;
 mod commit;
 mod database;
@@ -293,7 +294,10 @@ impl Store for Rows {
 }
 
 fn open_shared(location: &Location) -> io::Result<Arc<Shared>> {
-    let open = |dir| Placement::open(dir, location, location.cache_bytes()).map(Shared::new);
+    let open = |dir| {
+        let cache_bytes = cache_size::within_memory_limit(location.cache_bytes());
+        Placement::open(dir, location, cache_bytes).map(Shared::new)
+    };
     let shared = location.shared(open)?;
     // This group may itself have been destroyed.
     shared.lock().collect_garbage()?;
