@@ -51,7 +51,7 @@ remount_pool() {
 
 restart_exited() { local i; for i in 1 2 3; do kill -0 "${pid[$i]}" 2>/dev/null || start_server "$i"; done; }
 supervise() { local i; for ((i = 0; i < $1; i++)); do restart_exited; sleep 0.1; done; } # TENTHS_OF_SECONDS
-has_recovered() { restart_exited; is_healthy "$peers"; }
+has_recovered() { restart_exited; is_healthy "$peers" || ! is_pool_writable; }
 
 query_during_load() { # a checkpoint that meets one of these queries is incomplete
   while kill -0 "$load_pid" 2>/dev/null; do
@@ -71,11 +71,8 @@ run_round() { # NUMBER
   supervise 10
   add "$peers" 10000
   supervise 20
-  if is_pool_writable; then
-    check_within 20 "all members recover" has_recovered || return
-  else
-    log "ext4 has lost a write of its own, and is read-only until the remount"
-  fi
+  check_within 20 "all members recover" has_recovered || return
+  is_pool_writable || log "ext4 has lost a write of its own, and is read-only until the remount"
   ((RANDOM % 2)) && signal=TERM || signal=KILL
   { kill -"$signal" "${pid[@]}"; wait "${pid[@]}"; } 2>/dev/null
   remount_pool
