@@ -11,7 +11,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "support"))
@@ -19,9 +19,11 @@ from processes import Processes
 
 STORES = ["sqlite", "rows"]
 COUNTER_DIGITS = 10
+VALUE_BYTES = 894
 ROWS_PER_INSERT = 20
 # An object with one of the keys `value`, `rejected`, `unknown` and `wrong`.
 type Outcome = dict[str, str]
+type Call = Callable[[list[Any]], list[Outcome]]
 
 
 def check(condition: object, description: str) -> None:
@@ -118,9 +120,10 @@ class Group:
         return len(re.findall(pattern, self.processes.log(member)))
 
     @contextlib.contextmanager
-    def client(self, member: int) -> Iterator[Callable[[list[Any]], list[Outcome]]]:
+    def client(self, member: int, timeout_seconds: int = 60) -> Iterator[Call]:
         """Yields a function that sends concurrent calls to one member."""
-        command = [str(self.programs / "checked-rows"), "call", self.addresses[member]]
+        program = str(self.programs / "checked-rows")
+        command = [program, "call", self.addresses[member], str(timeout_seconds)]
         pipe = subprocess.PIPE
         with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as process:
 
@@ -160,35 +163,44 @@ class Model:
         self.attempted = [0] * rows
         self.outcomes: Counter[str] = Counter()
 
-    def increment(self, call: Callable[[list[Any]], list[Outcome]], rows: list[int]) -> set[int]:
+    def increment(self, call: Call, rows: list[int]) -> set[int]:
         """Increments distinct rows, and returns those for which that has failed."""
         for row in rows:
             self.attempted[row] += 1
         outcomes = dict(zip(rows, call([{"increment": row} for row in rows]), strict=True))
         for row, outcome in outcomes.items():
-            self.check_outcome("write", row, outcome, self.acknowledged[row] + 1)
-            if "value" in outcome:
+            if self.has_value("write", outcome):
+                self.check_value(row, outcome["value"], self.acknowledged[row] + 1)
                 self.acknowledged[row] = int(outcome["value"][:COUNTER_DIGITS])
             elif "rejected" in outcome:
                 self.attempted[row] -= 1
         return {row for row, outcome in outcomes.items() if "value" not in outcome}
 
-    def read(
-        self,
-        call: Callable[[list[Any]], list[Outcome]],
-        rows: Iterable[int],
-        minimums: list[int] | None = None,
-    ) -> dict[int, Outcome]:
-        """Reads rows, and returns the failures. By default, the reads must be linearizable."""
-        expected = {row: (minimums or self.acknowledged)[row] for row in rows}
-        outcomes = dict(zip(expected, call([{"get": row} for row in expected]), strict=True))
-        for row, outcome in outcomes.items():
-            self.check_outcome("read", row, outcome, expected[row])
-        return {row: outcome for row, outcome in outcomes.items() if "value" not in outcome}
+    def read(self, call: Call, spans: list[range], minimums: list[int] | None = None) -> set[range]:
+        """Reads each span in one query, and returns those for which that has failed.
 
-    def check_outcome(self, kind: str, row: int, outcome: Outcome, minimum: int) -> None:
-        self.outcomes[f"{kind}s {'ok' if 'value' in outcome else next(iter(outcome))}"] += 1
+        Without `minimums`, the reads must be linearizable.
+        """
+        minimums = minimums or list(self.acknowledged)
+        outcomes = call([{"get": {"start": span.start, "end": span.stop}} for span in spans])
+        failures = set()
+        for span, outcome in zip(spans, outcomes, strict=True):
+            if not self.has_value("read", outcome):
+                failures.add(span)
+                continue
+            for position, row in enumerate(span):
+                value = outcome["value"][position * VALUE_BYTES : (position + 1) * VALUE_BYTES]
+                self.check_value(row, value, minimums[row])
+        return failures
+
+    def has_value(self, kind: str, outcome: Outcome) -> bool:
+        """Counts the outcome of a call."""
+        (name,) = outcome
+        check(name != "wrong", f"the application has got a wrong row: {outcome}")
+        self.outcomes[f"{kind}s {'ok' if name == 'value' else name}"] += 1
+        return name == "value"
+
+    def check_value(self, row: int, value: str, minimum: int) -> None:
         counters = range(minimum, self.attempted[row] + 1)
-        is_right = any(outcome.get("value") == value_of(row, counter) for counter in counters)
-        has_failed = "rejected" in outcome or "unknown" in outcome
-        check(is_right or has_failed, f"{kind} of row {row}: expected {counters}, got {outcome}")
+        is_right = any(value == value_of(row, counter) for counter in counters)
+        check(is_right, f"row {row} must have a counter in {counters}, but is {value}")

@@ -30,6 +30,8 @@ ROWS = 3000
 HOT_ROWS = ROWS // 2
 # More than the rows of a page and of its neighbors.
 NEARBY_ROWS = 16
+# A client retries a call that meets a bad page, because another member could serve it.
+FAILURE_TIMEOUT_SECONDS = 5
 CHECK_INTERVAL_SECONDS = 2
 # The rows per batch of each client, and the seconds between batches.
 LOADS = {"steady": (4, 0.1), "bursty": (300, 3.0)}
@@ -84,6 +86,10 @@ def corrupt(group: Group, member: int, rng: random.Random) -> str:
     return f"{description} of {path.name} of {state} member {member}"
 
 
+def spans(rows: range, length: int) -> list[range]:
+    return [rows[start : start + length] for start in range(0, len(rows), length)]
+
+
 @contextlib.contextmanager
 def load(group: Group, model: Model, kind: str) -> Iterator[None]:
     """Increments and reads rows through each member."""
@@ -95,7 +101,7 @@ def load(group: Group, model: Model, kind: str) -> Iterator[None]:
         with group.client(member) as call:
             while not is_stopping.wait(random.uniform(0, 2 * pause)):
                 model.increment(call, random.sample(own_rows, batch))
-                model.read(call, random.sample(range(HOT_ROWS), batch))
+                model.read(call, random.sample(spans(range(HOT_ROWS), 4), batch // 4))
 
     with ThreadPoolExecutor() as pool:
         clients = [pool.submit(run, member) for member in group.members]
@@ -111,8 +117,8 @@ def check_member(
     group: Group, model: Model, member: int, minimums: list[int] | None = None
 ) -> None:
     with group.client(member) as call:
-        failures = model.read(call, model.rows, minimums)
-    check(not failures, f"healthy member {member} fails reads: {list(failures.items())[:1]}")
+        failures = model.read(call, spans(model.rows, 100), minimums)
+    check(not failures, f"healthy member {member} fails reads: {failures}")
 
 
 def check_backup(group: Group, model: Model) -> bool:
@@ -213,6 +219,23 @@ def corrupt_row(group: Group, member: int, row: int) -> None:
         path.write_bytes(path.read_bytes().replace(value, b"1" + value[1:]))
 
 
+def check_calls_around_bad_page(
+    group: Group, model: Model, member: int, bad_rows: list[int]
+) -> None:
+    bad_row = bad_rows[member]
+    # A write to the bad page of any member would meet that page when it is replayed.
+    distant = [row for row in model.rows if all(abs(row - bad) > NEARBY_ROWS for bad in bad_rows)]
+    others = spans(model.rows[: bad_row - NEARBY_ROWS], 100)
+    others += spans(model.rows[bad_row + NEARBY_ROWS :], 100)
+    with group.client(member, FAILURE_TIMEOUT_SECONDS) as call:
+        check(model.read(call, [range(bad_row, bad_row + 1)]), "a read of a bad page must fail")
+        if member == group.leader():
+            check(model.increment(call, [bad_row]), "a write to a bad page must fail")
+    with group.client(member) as call:
+        check(not model.increment(call, distant), "writes to other pages fail")
+        check(not model.read(call, others), "reads of other pages fail")
+
+
 def run_without_intact_member(args: argparse.Namespace, store: str, size: int) -> None:
     model = Model(ROWS)
     with new_group(args.programs, store, size, args.logs) as group:
@@ -224,29 +247,20 @@ def run_without_intact_member(args: argparse.Namespace, store: str, size: int) -
         bad_rows = [(member + 1) * ROWS // 4 for member in group.members]
         for member, row in enumerate(bad_rows):
             corrupt_row(group, member, row)
-        near = [set(range(row - NEARBY_ROWS, row + NEARBY_ROWS)) for row in bad_rows]
-        distant_rows = sorted(set(model.rows).difference(*near))
         # The second start has to find the pages again, and replays the writes of the first.
         for _ in range(2):
             group.start_all()
             is_reported = becomes_true(lambda: are_all_corrupt(group), 30, interval=0.2)
             check(is_reported, f"each member must be reported: {group.admin('status').stdout}")
             for member in group.members:
-                with group.client(member) as call:
-                    check(not model.increment(call, distant_rows), "writes of other pages fail")
-                    failures = model.read(call, model.rows)
-                check(bad_rows[member] in failures, "the read of a bad page must fail")
-                check(failures.keys() <= near[member], f"reads of other pages fail: {failures}")
-                print(f"{store}: member {member} of {size} fails {len(failures)} of {ROWS} reads")
-            leader = group.leader()
-            with group.client(leader) as call:
-                check(model.increment(call, [bad_rows[leader]]), "a write of a bad page must fail")
+                check_calls_around_bad_page(group, model, member, bad_rows)
             check(not check_backup(group, model), "a backup needs an intact member")
             group.processes.stop(*group.members)
         for member, row in enumerate(bad_rows):
             bad_value = b"1" + value_of(row, 0).encode()[1:]
             is_kept = any(bad_value in path.read_bytes() for path in group.files(member))
             check(is_kept and not group.count_in_log(member, REPAIRED), "a database was deleted")
+    print(f"{store}: a group of {size} without an intact member serves all other pages")
 
 
 def are_all_corrupt(group: Group) -> bool:
