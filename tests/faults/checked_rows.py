@@ -1,6 +1,7 @@
 """A group of the program `checked-rows`, and clients that check each value that it returns."""
 
 import contextlib
+import itertools
 import json
 import pathlib
 import random
@@ -94,10 +95,14 @@ class Group:
         check(result.returncode == 0, f"{words}: {result.stdout}{result.stderr}")
         return result.stdout
 
+    def check_running(self) -> None:
+        for member in self.members:
+            status = self.processes[member].poll()
+            check(status is None, f"member {member} has exited with status {status}")
+
     def wait_for_success(self, *words: object) -> None:
         def succeeds() -> bool:
-            for member in self.members:
-                check(self.processes[member].poll() is None, f"member {member} has exited")
+            self.check_running()
             return self.admin(*words).returncode == 0
 
         if not becomes_true(succeeds, self.timeout_seconds, interval=0.2):
@@ -138,8 +143,10 @@ class Group:
         starts = range(0, rows, ROWS_PER_INSERT)
         calls = [{"insert": {"start": at, "end": min(at + ROWS_PER_INSERT, rows)}} for at in starts]
         with self.client(self.leader()) as call:
-            failures = [outcome for outcome in call(calls) if "value" not in outcome]
-        check(not failures, f"insertions have failed: {failures[:1]}")
+            for batch in itertools.batched(calls, 500, strict=False):
+                failures = [outcome for outcome in call(list(batch)) if "value" not in outcome]
+                self.check_running()
+                check(not failures, f"insertions have failed: {failures[:1]}")
 
 
 @contextlib.contextmanager

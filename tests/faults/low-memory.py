@@ -161,6 +161,8 @@ def main() -> None:
             cgroups = [stack.enter_context(memory_cgroup(name, args.memory_mib)) for name in names]
             group = stack.enter_context(new_group(args.programs, store, len(names), args.logs))
             group.timeout_seconds = TIMEOUT_SECONDS
+            # The default cache of the rows store does not depend on the memory limit.
+            group.options.append(f"--set=database_cache_bytes={args.memory_mib * MIB // 8}")
             Run(group, cgroups, args.data_mib * MIB // ROW_BYTES).execute()
     print("PASS")
 
