@@ -67,6 +67,9 @@ class Run:
         data = self.group.data_dir(member)
         data.mkdir(mode=0o700, exist_ok=True)
         wrapper = ["unshare", "--mount", "sh", "-c", CONFINE, "sh", self.cgroups[member], data]
+        if self.group.store == "rows":
+            # With glibc's default number of arenas, the rows store exceeds the limit.
+            wrapper += ["env", "MALLOC_ARENA_MAX=1"]
         self.group.start(member, *options, wrapper=wrapper)
 
     @contextlib.contextmanager
