@@ -22,6 +22,7 @@
 
 use std::time::Duration;
 
+use jraft_spi::Endpoint;
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{RaftRequest, RaftResponse};
@@ -58,11 +59,7 @@ impl NodeState {
                 self.on_request(request, reply, arrived_at, step);
             }
             Event::Response(sent, result) => self.on_response(&sent, result, step),
-            Event::LeaderExited(leader, refused_at) => {
-                if let Some(rank) = self.on_leader_exited(&leader, refused_at, step) {
-                    step.push(Effect::CampaignEarly { rank, after: Duration::ZERO });
-                }
-            }
+            Event::LeaderExited(leader, refused_at) => self.on_exit_of(&leader, refused_at, step),
             Event::EarlyCampaign(since) => self.on_early_campaign(since, step),
             Event::Pings(round_trips) => self.on_pings(&round_trips),
 
@@ -112,6 +109,12 @@ impl NodeState {
                 responder.respond(self.on_init(members, incarnation, step), step)
             }
             Event::Join(progress) => self.on_join_progress(progress),
+        }
+    }
+
+    fn on_exit_of(&mut self, leader: &Endpoint, refused_at: MonoTime, step: &mut Step) {
+        if let Some(rank) = self.on_leader_exited(leader, refused_at, step) {
+            step.push(Effect::CampaignEarly { rank, after: Duration::ZERO });
         }
     }
 

@@ -163,8 +163,8 @@ impl<A: Application> AppHandle<A> {
     /// # Errors
     /// Returns a [`Rejection`] if no leader is found within `request_timeout_ms`; if this node has
     /// failed, is shutting down or is not a member; if its state machine has
-    /// [halted](crate::status::NodeStatus::halted); if `f` meets a corrupt page of a database; or if
-    /// called from within `apply` or another read.
+    /// [halted](crate::status::NodeStatus::halted); if `f` meets a corrupt page of a database; or
+    /// if called from within `apply` or another read.
     ///
     /// # Cancel safety
     /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it. If

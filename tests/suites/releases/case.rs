@@ -151,7 +151,13 @@ impl Case {
                     assert_eq!(retry, (Some(id), reply));
                 }
             }
+        });
+        self.verify_members();
+    }
 
+    /// Checks that every running member has the known data, without a write.
+    pub(super) fn verify_members(&self) {
+        self.world.block_on(async {
             let runtime = self.runtime();
             for (group, known) in self.groups().await.iter().zip(&self.known.parts) {
                 for running in &self.running {

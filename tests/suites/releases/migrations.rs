@@ -158,7 +158,7 @@ fn database_without_room_for_conversion_serves_and_is_converted_later() {
     let mut case = Cases::unpack("00c3e06d", Deployment::Sqlite).get("killed");
     case.options.min_free_disk_bytes = 1 << 60;
     case.start(&[0, 1, 2]).unwrap();
-    case.verify();
+    case.verify_members();
     case.world.wait(UPGRADE_TIME);
     let problems = case.database_problems();
     let is_expected = |problem: &String| {

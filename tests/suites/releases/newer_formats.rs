@@ -18,10 +18,12 @@ fn case(deployment: Deployment, name: &str) -> Case {
     Cases::unpack("00c3e06d", deployment).get(name)
 }
 
-/// Returns the files below `dir` that hold data. SQLite rebuilds its index of the write-ahead log.
+/// Returns the files below `dir` that hold data. SQLite rebuilds its index of the write-ahead log,
+/// and the store creates its file for checkpoints before it can read the format.
 fn contents_of(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = sources::files(dir);
-    files.retain(|path| !path.ends_with("LOCK") && !path.ends_with("state.sqlite-shm"));
+    let without_data = ["LOCK", "state.sqlite-shm", "state.sqlite-checkpoint"];
+    files.retain(|path| !without_data.iter().any(|name| path.ends_with(name)));
     let read = |path: PathBuf| (path.clone(), fs::read(dir.join(path)).unwrap());
     files.into_iter().map(read).filter(|(_, bytes)| !bytes.is_empty()).collect()
 }

@@ -5,11 +5,12 @@
 //!
 //! 1. The node reports the corruption in its heartbeat responses. A leader
 //!    [hands over](crate::election::handover) to a voter that reports none.
-//! 2. The leader reads its own database completely. If it is intact, the leader's heartbeats *offer*
-//!    a repair, to one peer at a time, because a peer receives no entries during its download.
+//! 2. The leader reads its own database completely. If it is intact, the leader's heartbeats
+//!    *offer* a repair, to one peer at a time, because a peer receives no entries during its
+//!    download.
 //! 3. While the offer lasts, the node behaves as if it had [lost](super::lost_database) its
-//!    database, and so gets a snapshot. It keeps the database until the download is complete, unless
-//!    it has no room for both (`snapshot/stream.rs`).
+//!    database, and so gets a snapshot. It keeps the database until the download is complete,
+//!    unless it has no room for both (`snapshot/stream.rs`).
 //! 4. The offer ends with the transfer, with the leadership, or if the leader finds corruption too.
 //!    A node that still has its database then continues from it.
 //!

@@ -21,8 +21,8 @@
 //! quorum has persisted everything that it discards. A peer that has the entry may be the only
 //! possible successor of the leader. It needs no snapshot, and acknowledges it without a download.
 //!
-//! A corrupt database is discarded only while the leader offers its repair, but then even if the log
-//! has that entry (`recovery/corrupt_database.rs`).
+//! A corrupt database is discarded only while the leader offers its repair, but then even if the
+//! log has that entry (`recovery/corrupt_database.rs`).
 
 use std::time::Duration;
 

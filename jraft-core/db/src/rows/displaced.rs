@@ -1,8 +1,8 @@
 //! Persists the changes that a bad page keeps out of the table of rows.
 //!
-//! A write does not read its page before it is committed, so a flush cannot refuse it. Such a change
-//! is *displaced* into a table of its own, which every view reads as its oldest buffer. All later
-//! changes of the same keys go there too.
+//! A write does not read its page before it is committed, so a flush cannot refuse it. Such a
+//! change is *displaced* into a table of its own, which every view reads as its oldest buffer. All
+//! later changes of the same keys go there too.
 
 use std::io;
 

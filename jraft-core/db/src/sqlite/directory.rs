@@ -69,7 +69,8 @@ impl Directory {
         self.replace(self.build(self.fsyncs.clone(), |_| Ok(()))?)
     }
 
-    /// Returns `None` if the file has no schema, because an older build has crashed in its creation.
+    /// Returns `None` if the file has no schema, because an older build has crashed in its
+    /// creation.
     fn open_file(&self) -> io::Result<Option<Arc<Database>>> {
         let path = self.path.join(DATABASE_FILE);
         WalFile::rewrite(&self.path.join(WAL_FILE), &self.fsyncs)

@@ -148,17 +148,17 @@
 //!
 //! A failed fsync stops the member. When it starts again, it writes the affected pages again.
 //!
-//! Every page has a checksum, in the database and in its write-ahead log. A bad page fails the read,
-//! the command or the backup that meets it, even if the application ignores the error. The periodic
-//! hash check reads all pages that are in use. If another member is intact, the corrupt one is
-//! repaired from it. Otherwise, nothing is deleted, and the other pages stay available.
+//! Every page has a checksum, in the database and in its write-ahead log. A bad page fails the
+//! read, the command or the backup that meets it, even if the application ignores the error. The
+//! periodic hash check reads all pages that are in use. If another member is intact, the corrupt
+//! one is repaired from it. Otherwise, nothing is deleted, and the other pages stay available.
 //!
 //! Other programs, such as `sqlite3`, can read the file of a stopped member. The pages that they
 //! write have no checksums, and count as corrupt.
 //!
 //! A database from before the checksums is converted when its member starts, and keeps its row IDs.
-//! That needs space for a copy. Without it, the member serves, and its status says that the database
-//! is unprotected.
+//! That needs space for a copy. Without it, the member serves, and its status says that the
+//! database is unprotected.
 //!
 //! An index that does not match its table is *stale*. A change to a function or a collation can
 //! cause that on all members at once, so it is not treated as corruption. Statements that use the

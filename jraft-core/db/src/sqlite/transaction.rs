@@ -161,7 +161,8 @@ impl Drop for Transaction {
             // A call may have changes that are in no recording.
             self.writer().abort();
         }
-        // A bad page, or a statement that the application has leaked, makes the connection unusable.
+        // A bad page, or a statement that the application has leaked, makes the connection
+        // unusable.
         let writer = self.writer.take().filter(|writer| writer.retain_or_reset().is_ok());
         if let Some(writer) = writer
             && !writer.db.is_busy()

@@ -1,4 +1,5 @@
-//! A temporary file, in which SQLite sorts rows or keeps the pages with which it undoes a statement.
+//! A temporary file, in which SQLite sorts rows or keeps the pages with which it undoes a
+//! statement.
 //!
 //! Such a file is never fsynced, so a failed writeback would go unnoticed, and the database would
 //! get its wrong bytes with valid checksums. The file is therefore accessed in blocks, whose

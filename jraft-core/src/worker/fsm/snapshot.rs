@@ -61,8 +61,9 @@ impl FsmWorker {
     /// Replaces the state with the latest snapshot. The entries that follow the snapshot are
     /// applied afterwards, because they are behind this command in the worker's queue.
     ///
-    /// If the state machine does not [accept](Self::accepts_snapshot) the snapshot, the installation
-    /// still succeeds, so that the node keeps replicating and counts toward the quorum.
+    /// If the state machine does not [accept](Self::accepts_snapshot) the snapshot, the
+    /// installation still succeeds, so that the node keeps replicating and counts toward the
+    /// quorum.
     pub(super) fn load_snapshot(&mut self, job_id: JobId) {
         let snapshot = self
             .snapshots

@@ -43,8 +43,9 @@ impl FsmWorker {
         drop(result.send(self.import_or_halt(&last, &mut input)));
     }
 
-    /// Fails only if a later transfer may succeed. A halted state machine usually skips the data, so
-    /// that its node keeps replicating. After its restart, it is repaired like any stale database.
+    /// Fails only if a later transfer may succeed. A halted state machine usually skips the data,
+    /// so that its node keeps replicating. After its restart, it is repaired like any stale
+    /// database.
     fn import_or_halt(
         &mut self,
         last: &ConfigurationEntry,

@@ -64,8 +64,9 @@ impl MarkFile {
         };
         let mut bytes = [0; MARK_BYTES];
         let mark = file.read_exact(&mut bytes).ok().and_then(|()| Mark::decode(&bytes));
+        let is_empty = file.metadata()?.len() == 0;
         let file = Self(Some(file));
-        if mark.is_none() {
+        if is_empty {
             // This only allocates the block, for a checkpoint on a full disk.
             drop(file.write(Mark::default()));
         }
