@@ -67,9 +67,6 @@ class Run:
         data = self.group.data_dir(member)
         data.mkdir(mode=0o700, exist_ok=True)
         wrapper = ["unshare", "--mount", "sh", "-c", CONFINE, "sh", self.cgroups[member], data]
-        if self.group.store == "rows":
-            # With glibc's default number of arenas, the rows store exceeds the limit.
-            wrapper += ["env", "MALLOC_ARENA_MAX=1"]
         self.group.start(member, *options, wrapper=wrapper)
 
     @contextlib.contextmanager
@@ -164,8 +161,6 @@ def main() -> None:
             cgroups = [stack.enter_context(memory_cgroup(name, args.memory_mib)) for name in names]
             group = stack.enter_context(new_group(args.programs, store, len(names), args.logs))
             group.timeout_seconds = TIMEOUT_SECONDS
-            # The default cache of the rows store does not depend on the memory limit.
-            group.options.append(f"--set=database_cache_bytes={args.memory_mib * MIB // 8}")
             Run(group, cgroups, args.data_mib * MIB // ROW_BYTES).execute()
     print("PASS")
 

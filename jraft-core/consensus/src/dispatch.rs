@@ -22,11 +22,10 @@
 
 use std::time::Duration;
 
-use jraft_spi::Endpoint;
-use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
+use jraft_spi::{Endpoint, LogIndex};
 
 use super::effect::{Effect, ReplyTo, RequestKind, SentRequest, Step, TimerKind};
 use super::event::Event;

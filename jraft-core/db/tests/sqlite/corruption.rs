@@ -69,7 +69,7 @@ fn bad_page_fails_only_calls_that_meet_it() {
     assert_corrupt(member.store.maintain(), "wrong checksum");
 
     let db = member.store.begin().unwrap();
-    let mut ignore_error = || Ok(drop(db.query_row(ROW_700, [], |_| Ok(()))));
+    let mut ignore_error = || db.query_row(ROW_700, [], |_| Ok(())).or(Ok(()));
     assert_corrupt(member.store.record(&db, &command(), &mut ignore_error), "wrong checksum");
     drop(db);
 
