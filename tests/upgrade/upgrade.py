@@ -98,7 +98,8 @@ class Upgrade:
             require(is_refused, f"while a process is down, {tool.name} answers: {answer}")
         if build is self.old and self.has_converted_database():
             self.start_and_expect_refusal(number, CONVERTED_DATABASE_REFUSAL)
-            shutil.rmtree(deployment.data / str(number) / "database")
+            database = "raft/database" if deployment.is_cluster else "database"
+            shutil.rmtree(deployment.data / str(number) / database)
         deployment.start(build, [number])
         deployment.wait_until_listening()
         self.await_writes()
