@@ -95,6 +95,8 @@ impl Buffer {
 
     /// Returns the first or the last key of `rows` in `range`, which must not be empty.
     pub(super) fn next_key(&self, range: &Range<Bytes>, is_reverse: bool) -> Option<&Bytes> {
+        // An iterator allocates, and most buffers of a scan are empty.
+        self.rows.first()?;
         let bounds = (Included(&range.start[..]), Excluded(&range.end[..]));
         let mut rows = self.rows.range::<[u8], _>(bounds);
         let row = if is_reverse { rows.next_back() } else { rows.next() };

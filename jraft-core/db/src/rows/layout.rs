@@ -1,7 +1,7 @@
 //! The names in the shared directory.
 //!
 //! ```text
-//! rows.redb              file 0, which is the only one unless a repair is under way
+//! rows.redb              file 0, which is the only one except during a repair
 //! rows.<n>.redb          a file that has replaced a corrupt one
 //! rows.left/<n>/<group>  an empty file, which records that the group has left file n
 //! ```
