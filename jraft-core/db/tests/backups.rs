@@ -43,7 +43,7 @@ fn back_up(cluster: &Cluster) -> PathBuf {
     dir
 }
 
-fn back_up_stopped(data_dirs: &[PathBuf], dir: &Path) -> Result<(), BackupError> {
+pub(crate) fn back_up_stopped(data_dirs: &[PathBuf], dir: &Path) -> Result<(), BackupError> {
     let open = |path: &PathBuf| StoppedDirectory::open(path, jraft_db::open_stopped);
     let mut directories: Vec<_> = data_dirs.iter().map(open).collect::<Result<_, _>>()?;
     let part = Part { group: "g".parse().unwrap(), subdir: None };

@@ -4,9 +4,13 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use jraft_core::admin::CliService;
-use jraft_core::{Error, Rejection, block_on};
+use jraft_core::admin::{CliService, explain};
+use jraft_core::backup::{BackupError, Target};
+use jraft_core::{Error, RaftError, Rejection, block_on};
+use jraft_db::sqlite::Sqlite;
+use jraft_test_support::logs::Messages;
 
+use crate::backups::back_up_stopped;
 use crate::damage;
 use crate::groups::runtime;
 use crate::notes::{Cluster, Contents, ORIGINAL, Table, add, on_each_table, put};
@@ -115,6 +119,8 @@ fn leader_rejects_command_hands_over_and_is_repaired<S: Table>() {
     }
     await_repair(&cluster, 0);
     assert!(!cluster.member(0).node().is_leader());
+    let records: Vec<_> = (0..3).flat_map(|i| cluster.member(i).node().recorder()).collect();
+    assert_contains(&explain(&records).last().unwrap().text, "its database is corrupt");
     // The rejection was not stored as the reply.
     assert_contains(propose().unwrap_err(), "k1 exists");
     assert_eq!(cluster.contents(), contents);
@@ -161,6 +167,35 @@ fn members_that_are_all_corrupt_serve_other_pages<S: Table>() {
         assert_bad_page(member.get(KEYS[i]).unwrap_err());
         assert_eq!(member.node().metrics().log.snapshot_install_ms, None);
     }
+}
+
+#[test]
+fn tools_name_the_bad_page_of_a_group_of_one() {
+    let mut cluster = Cluster::of_one::<Sqlite>();
+    fill_and_stop(&mut cluster);
+    corrupt(&cluster, 0, KEYS[0]);
+    let log = Messages::default();
+    cluster.start_with::<Sqlite, 1, ORIGINAL>(0, cluster.builder(0).logger(log.logger()));
+    let runtime = runtime(&cluster.network, /* is_low_on_space */ false);
+    let node = cluster.member(0).node();
+    let (group, conf) = (node.group(), cluster.conf.parse().unwrap());
+
+    let script = "UPDATE notes SET value = ''";
+    let cli = CliService::new(&runtime);
+    let error = block_on(cli.write_sql(group, &conf, script, Duration::from_secs(9))).unwrap_err();
+    assert_rejected_for_bad_page(Err(error));
+    assert_eq!(log.containing("writes with SQL").len(), 1, "the script was sent again");
+
+    let dir = tempfile::tempdir().unwrap();
+    let target = block_on(Target::create(&runtime, dir.path())).unwrap();
+    let error = block_on(target.download_group(group, &conf)).unwrap_err();
+    let BackupError::Remote(status) = error else { panic!("{error}") };
+    assert!(status.is(RaftError::EIO), "{status}");
+    assert_contains(status, "wrong checksum");
+
+    cluster.stop(&[0]);
+    let error = back_up_stopped(&[cluster.data_dir(0)], &cluster.data_dir(9)).unwrap_err();
+    assert!(error.to_string().starts_with("page "), "{error}");
 }
 
 fn group_of_one_serves_other_pages<S: Table>() {

@@ -175,6 +175,7 @@ fn script_takes_effect_on_all_members_or_on_none() {
 
     for (script, expected) in [
         ("DELETE FROM prices; INSERT INTO prices VALUES(1, NULL)", "statement 2, `INSERT"),
+        ("SELECT 1;\nDELETE FROM prices \0 WHERE false", "line 2 has a zero byte"),
         ("DELETE FROM prices; ROLLBACK", "undoes the whole script"),
         ("DELETE FROM prices; ATTACH ':memory:' AS other", "ATTACH"),
         ("DELETE FROM prices RETURNING zeroblob(20000)", "the result exceeds 63 KiB"),
@@ -201,6 +202,8 @@ fn query_returns_each_type_and_cannot_write() {
     for script in ["SELECT 1; DELETE FROM prices", "ANALYZE", "DROP TABLE prices"] {
         assert_contains(group.query(script).unwrap_err(), "needs `--write`");
     }
+    let long_error = group.query(&format!("SELECT {}", "a".repeat(900_000))).unwrap_err();
+    assert!(long_error.to_string().len() < 2000);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jraft_consensus::Rejection;
 use jraft_spi::rpc::RpcError;
-use jraft_spi::{Configuration, GroupId, RaftError, Status};
+use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 use serde::de::DeserializeOwned;
 
 use super::cli_service::CliService;
@@ -21,6 +21,8 @@ const RETRY_TIME: Duration = Duration::from_secs(15);
 /// The code of a request that the leader has received, but not responded to.
 const NO_RESPONSE: RaftError = RaftError::ECANCELED;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How long a leader whose database has failed may take to hand over.
+const HANDOVER_TIME: Duration = Duration::from_secs(3);
 /// A write can run this often before its outcome is known: the leader evaluates it, again after a
 /// pause or an election, and then replays it.
 const MAX_RUNS: u32 = 3;
@@ -36,6 +38,7 @@ impl CliService {
     /// - `ENOENT`: the state of the group is not in a database.
     /// - `ECANCELED`: the leader has stopped responding. A script can exhaust its stack or memory,
     ///   so it is not sent to the next one.
+    /// - `EIO`: the database of the leader has failed, and no other member has taken over in 3 s.
     /// - Any other: no leader has responded for 15 s.
     pub async fn query_sql(
         &self,
@@ -67,8 +70,9 @@ impl CliService {
         time_limit: Duration,
     ) -> Result<SqlResult, Error> {
         let script = checked_script(script, time_limit)?;
-        let new_id = || self.call_leader(group, conf, &SqlRequest::NewRequestId, REQUEST_TIMEOUT);
-        let id = self.retry_sql(Duration::ZERO, new_id).await.map_err(without_effect)?;
+        let new_id = |leader| self.send(group, leader, &SqlRequest::NewRequestId, REQUEST_TIMEOUT);
+        let id = self.retry_sql(group, conf, Duration::ZERO, new_id).await;
+        let id = id.map_err(without_effect)?;
         self.run_script(group, conf, &SqlRequest::Write(id, script), time_limit).await
     }
 
@@ -81,34 +85,36 @@ impl CliService {
     ) -> Result<SqlResult, Error> {
         let run_time = time_limit * MAX_RUNS;
         let timeout = run_time + RETRY_TIME;
-        let attempt = || async {
-            match self.call_leader(group, conf, request, timeout).await? {
+        let attempt = |leader| async {
+            match self.send(group, leader, request, timeout).await? {
                 SqlResponse::Succeeded(result) => Ok(Ok(result)),
                 SqlResponse::Failed(message) => Ok(Err(message)),
                 SqlResponse::Unknown(status) => Err(Error::Unknown(status)),
             }
         };
-        let outcome = self.retry_sql(run_time, attempt).await?;
+        let outcome = self.retry_sql(group, conf, run_time, attempt).await?;
         outcome.map_err(|message| Rejection::Query(Status::new(RaftError::EINVAL, message)).into())
     }
 
-    /// Repeats `attempt` until it succeeds or cannot. An attempt whose outcome is unknown extends
-    /// the retries by `run_time`, and makes the outcome of a later failure unknown too.
+    /// Repeats `attempt` on the leader until it succeeds or cannot. An attempt whose outcome is
+    /// unknown extends the retries by `run_time`, and makes that of a later failure unknown too.
     async fn retry_sql<T, F: Future<Output = Result<T, Error>>>(
         &self,
+        group: &GroupId,
+        conf: &Configuration,
         run_time: Duration,
-        attempt: impl Fn() -> F,
+        attempt: impl Fn(PeerId) -> F,
     ) -> Result<T, Error> {
         let started_at = self.env.clock.now();
         let mut unknown = None;
         loop {
-            let error = match attempt().await {
+            let error = match self.try_on_leaders(group, conf, &attempt).await {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             };
             let final_errors =
                 [RaftError::EINVAL, RaftError::EACCES, RaftError::ENOENT, NO_RESPONSE];
-            let is_final = final_errors.contains(&error.status().error());
+            let is_final = final_errors.contains(&error.status().error()) || is_fault(&error);
             if !error.is_rejected() {
                 unknown = Some(error.clone());
             }
@@ -120,14 +126,45 @@ impl CliService {
         }
     }
 
-    async fn call_leader<T: DeserializeOwned>(
+    /// Runs `attempt` on the leader. If its database fails, also on each successor that follows
+    /// within [`HANDOVER_TIME`].
+    async fn try_on_leaders<T, F: Future<Output = Result<T, Error>>>(
         &self,
         group: &GroupId,
         conf: &Configuration,
+        attempt: impl Fn(PeerId) -> F,
+    ) -> Result<T, Error> {
+        let mut leader = self.get_leader(group, conf).await?;
+        let mut failed = Vec::new();
+        loop {
+            let result = attempt(leader.clone()).await;
+            if !result.as_ref().is_err_and(is_fault) {
+                return result;
+            }
+            failed.push(leader);
+            let successor = async {
+                loop {
+                    self.env.sleep(RETRY_DELAY).await;
+                    match self.get_leader(group, conf).await {
+                        Ok(leader) if !failed.contains(&leader) => return leader,
+                        _ => {}
+                    }
+                }
+            };
+            let Some(next) = self.env.timeout(HANDOVER_TIME, successor).await else {
+                return result;
+            };
+            leader = next;
+        }
+    }
+
+    async fn send<T: DeserializeOwned>(
+        &self,
+        group: &GroupId,
+        leader: PeerId,
         request: &SqlRequest,
         timeout: Duration,
     ) -> Result<T, Error> {
-        let leader = self.get_leader(group, conf).await?;
         let request = encode(&sql_rpc_name(group, &leader), request).map_err(Rejection::Invalid)?;
         match self.transport().invoke(leader.endpoint(), request, timeout).await {
             Ok(response) => decode(&response.body).map_err(Error::Unknown),
@@ -146,6 +183,11 @@ impl CliService {
             }
         }
     }
+}
+
+/// Returns whether the leader has rejected a script because its database fails, as at a bad page.
+fn is_fault(error: &Error) -> bool {
+    error.is_rejected() && error.status().is(RaftError::EIO)
 }
 
 fn checked_script(text: &str, time_limit: Duration) -> Result<Script, Rejection> {

@@ -391,9 +391,11 @@ impl Attempt {
             match self.call(process, step.clone(), CHUNK_TIMEOUT).await {
                 // The leader has waited for its state machine, which is still capturing the state.
                 Err(error) if error.is(RaftError::EAGAIN) => contact_at = self.env.clock.now(),
-                Err(error) if error.is(RaftError::ENOENT) || is_permanent(&error) => {
-                    return Err(error);
+                // That code only means that this stream has ended. The message has the cause.
+                Err(error) if error.is(RaftError::ENOENT) => {
+                    return Err(Status::new(RaftError::EIO, error.message().to_owned()));
                 }
+                Err(error) if is_permanent(&error) => return Err(error),
                 Err(_) if self.env.clock.now().since(contact_at) < MAX_INTERRUPTION => {
                     self.env.sleep(CHUNK_RETRY_DELAY).await;
                 }

@@ -10,6 +10,7 @@ use jraft_spi::GroupId;
 use super::{BackupError, OnBytes};
 use crate::service::Runtime;
 use crate::service::backup_dir::{BackupWriter, Disk, DiskLock, MACHINE_FILE, with_path};
+use crate::state_machine::is_corruption;
 
 /// The subdirectory that has all files until the backup is complete. Nothing else is ever deleted.
 const STAGING_DIR: &str = "BACKUP-INCOMPLETE";
@@ -147,14 +148,18 @@ impl Target {
         })
     }
 
-    /// Runs `work` on a worker thread, and makes its error name the directory.
+    /// Runs `work` on a worker thread, and makes its error name the directory. Corruption is that
+    /// of a source, and names its own file.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Disk, &Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, BackupError> {
         let dir = self.staging_dir.clone();
         let result = self.runtime.with_disk(move |disk| work(disk, &dir)).await?;
-        Ok(result.map_err(|error| with_path(&error, &self.staging_dir))?)
+        Ok(result.map_err(|error| match is_corruption(&error) {
+            true => error,
+            false => with_path(&error, &self.staging_dir),
+        })?)
     }
 }
 

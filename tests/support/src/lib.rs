@@ -12,6 +12,7 @@ pub mod http2;
 #[cfg(all(feature = "linearizability", not(test)))]
 #[path = "../../../jraft-core/sim/src/checks/linear/mod.rs"]
 pub mod linearizability;
+pub mod logs;
 mod paced_clock;
 pub mod polling;
 pub mod ports;

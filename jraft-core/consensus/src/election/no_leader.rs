@@ -375,7 +375,7 @@ impl CampaignBlocker {
             Self::NotVoter => "its peer ID is not a voter in the configuration",
             Self::LogDiverged => "a leader's log conflicts with its committed entries",
             Self::DataLoss => "it lost its data since it became a member",
-            Self::DatabaseLost => "its database is lost or stale",
+            Self::DatabaseLost => "its database is lost, stale or corrupt",
             Self::DiskStalled => "its disk is stalled",
             Self::DiskFull => "its disk is full",
             Self::PersistingVote => "its disk has not yet persisted its term and vote",

@@ -70,12 +70,13 @@ pub(crate) struct FsmWatchdog {
     call: Option<SlowCall>,
     /// When that was. The call may have returned since.
     pub(crate) reported_at: MonoTime,
-    warnings: u32,
+    /// How many of the times for a warning the call has passed.
+    passed_thresholds: u32,
 }
 
 impl FsmWatchdog {
     pub(crate) const fn is_stuck(&self) -> bool {
-        self.warnings > 0
+        self.passed_thresholds > 0
     }
 
     /// Returns whether the call is so long that a leader should hand over. A successor that is
@@ -87,7 +88,7 @@ impl FsmWatchdog {
         let is_overdue = |call: SlowCall| {
             call.method != FsmMethod::Migrate && call.overrun() >= LONG_CALL_THRESHOLD
         };
-        self.warnings > 1 && self.call.is_some_and(is_overdue)
+        self.passed_thresholds > 1 && self.call.is_some_and(is_overdue)
     }
 
     /// Returns by how much the call has exceeded its budget, unless it runs a command or a
@@ -102,7 +103,7 @@ impl FsmWatchdog {
     }
 
     /// Records `call`. Returns whether a warning is due, which it is at [`LONG_CALL_THRESHOLD`],
-    /// and again whenever the duration doubles.
+    /// and again whenever the duration doubles, but not within the budget of the call.
     fn observe(&mut self, call: SlowCall) -> bool {
         let is_new_call = self.call.is_some_and(|earlier| call.elapsed < earlier.elapsed);
         if is_new_call {
@@ -110,9 +111,13 @@ impl FsmWatchdog {
         }
         self.call = Some(call);
 
-        let is_due = call.elapsed >= LONG_CALL_THRESHOLD * 2_u32.saturating_pow(self.warnings);
-        self.warnings += u32::from(is_due);
-        is_due
+        let earlier = self.passed_thresholds;
+        while call.elapsed > call.budget
+            && call.elapsed >= LONG_CALL_THRESHOLD * 2_u32.saturating_pow(self.passed_thresholds)
+        {
+            self.passed_thresholds += 1;
+        }
+        self.passed_thresholds > earlier
     }
 
     pub(crate) fn on_call_returned(&mut self) {

@@ -417,6 +417,17 @@ fn long_call_causes_transfer_only_after_its_budget() {
 }
 
 #[test]
+fn long_call_causes_warning_only_after_its_budget() {
+    let mut group = stored_group();
+    for (seconds, is_due) in [(5, false), (60, false), (61, true), (62, false), (80, true)] {
+        let [elapsed, budget] = [seconds, 60].map(Duration::from_secs);
+        let call = SlowCall { method: FsmMethod::Evaluate, elapsed, budget };
+        let warns = group.act(0, |state, step| state.on_long_state_machine_call(call, step));
+        assert_eq!(warns, is_due, "{call:?}");
+    }
+}
+
+#[test]
 fn long_migration_causes_no_transfer() {
     let mut group = stored_group();
     let mut role_after = |method: FsmMethod, seconds: u64| {

@@ -14,7 +14,6 @@ use super::buffer::Buffer;
 use super::change::Change;
 use super::file::{RowFile, Slice};
 use super::file_view::FileView;
-use super::view::successor;
 
 /// One row, with the encoded changes of all groups. Their keys include the prefix of the group.
 const DISPLACED: TableDefinition<(), Slice> = TableDefinition::new("displaced changes");
@@ -28,11 +27,13 @@ pub(super) fn write_around_bad_pages(file: &mut RowFile, changes: &[Buffer]) -> 
     }
     let view = file.view()?;
     let mut displaced = view.displaced.clone();
+    let stored_bytes = displaced.written_bytes;
     let divide = |changes| displace_blocked(changes, &mut displaced, &view);
     let mut remaining = changes.iter().map(divide).collect::<io::Result<Vec<_>>>()?;
     drop(view);
     while displaced.written_bytes <= MAX_DISPLACED_BYTES {
-        let Err(position) = file.try_write(&remaining, Some(&displaced))? else { return Ok(()) };
+        let changed = (displaced.written_bytes > stored_bytes).then_some(&displaced);
+        let Err(position) = file.try_write(&remaining, changed)? else { return Ok(()) };
         // Many deletions can merge pages that none of them needs alone.
         displaced.append(&changes[position]);
         remaining[position] = Buffer::default();
@@ -54,13 +55,9 @@ fn displace_blocked(
         if is_blocked { &mut *displaced } else { &mut remaining }.clear(range);
     }
     for (key, value) in &changes.rows {
-        let read_pages = || match value {
-            Some(_) => file.get(key).map(drop),
-            None => file.read_for_deletion(&(key.clone()..successor(key))),
-        };
         let is_blocked = displaced.rows.contains_key(key)
             || displaced.cleared_around(key).is_some()
-            || unless_corrupt(read_pages())?.is_none();
+            || unless_corrupt(file.read_for_change(key, value.is_none()))?.is_none();
         if is_blocked { &mut *displaced } else { &mut remaining }.set(key.clone(), value.clone());
     }
     Ok(remaining)

@@ -13,6 +13,7 @@ use super::buffer::Buffer;
 use super::commit::Commit;
 use super::displaced;
 use super::file::{GroupSizes, PAGE_BYTES, ROWS, Slice, read_group_sizes, read_sizes, with_redb};
+use super::view::successor;
 
 /// A key and its value.
 pub(super) type Row = (Bytes, Bytes);
@@ -108,6 +109,14 @@ impl FileView {
             let table = redb.begin_read()?.open_table(ROWS)?;
             read_past(table.range(&range.start[..]..&range.end[..])?, u64::MAX)
         })
+    }
+
+    /// Reads the pages that are needed to write the row `key`, or to delete it.
+    pub(super) fn read_for_change(&self, key: &Bytes, is_deletion: bool) -> io::Result<()> {
+        match is_deletion {
+            true => self.read_for_deletion(&(key.clone()..successor(key))),
+            false => self.get(key).map(drop),
+        }
     }
 
     /// Reads the pages that a deletion of `range` needs. That includes one on each side, because

@@ -107,8 +107,10 @@ impl View {
         }
         self.read_file(|file| {
             changes.into_iter().try_for_each(|change| match change {
-                Change::Put { key, .. } => file.get(&self.full_key(key)).map(drop),
-                Change::Delete { key } => file.read_for_deletion(&self.full_range(key..=key)),
+                Change::Put { key, .. } | Change::Delete { key } => {
+                    let is_deletion = matches!(change, Change::Delete { .. });
+                    file.read_for_change(&self.full_key(key), is_deletion)
+                }
                 Change::Clear { start, end } => {
                     file.read_for_deletion(&self.cleared_range(start, end))
                 }

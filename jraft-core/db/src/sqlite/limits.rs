@@ -18,8 +18,8 @@ const MAX_VALUE_LIMIT_BYTES: u32 = 1_000_000_000;
 /// The maximum size of a value, and of a row. It is at least twice that of every row that was
 /// imported or fits into a log entry, and never falls.
 ///
-/// A replay has this limit too, because some versions of SQLite let `printf` return null instead of
-/// failing. If the leader had a higher one, the member raises its own, and repeats the replay.
+/// A replay that exceeds it shows that the leader had a higher one. The member then raises its own,
+/// so that it can read what it stores, and repeats the replay.
 #[derive(Debug)]
 pub(super) struct ValueLimit(AtomicU32);
 

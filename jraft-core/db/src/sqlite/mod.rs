@@ -120,9 +120,6 @@
 //! The 64 MiB rise to twice the size of the largest log entry that the options allow, and of the
 //! largest row in a snapshot or an older database. A value that is stored therefore stays readable.
 //!
-//! In SQLite 3.51, `printf` returns null for a result above the limit, instead of failing. A member
-//! whose limit is lower than the leader's can then store null, which only the hash check detects.
-//!
 //! These limits do not bound their product. A query with many columns of 64 MiB, or with a chain of
 //! subqueries that each repeat a column of the previous one, can still exhaust the memory or the
 //! stack. Do not run SQL from untrusted users.

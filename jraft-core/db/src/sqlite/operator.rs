@@ -69,6 +69,11 @@ fn for_each_statement(
     if sql::trim_start(script).is_empty() {
         return Err("the script has no statement".into());
     }
+    // SQLite would ignore the rest of the statement, such as its `WHERE`.
+    if let Some((before, _)) = script.split_once('\0') {
+        let line = before.matches('\n').count() + 1;
+        return Err(format!("line {line} has a zero byte; write `char(0)` or a blob for it").into());
+    }
     for number in 1_usize.. {
         let (text, rest) = sql::split_first(script);
         if text.is_empty() {
@@ -89,7 +94,7 @@ fn for_each_statement(
             let reason = reason.replace(TIMEOUT_HINT, " (`--time-limit`)");
             // SQLite's code adds nothing to its message.
             let reason = reason.split(": Error code ").next().unwrap_or_default();
-            format!("statement {number}, `{:.200}`: {reason}", text.trim_end())
+            format!("statement {number}, `{:.200}`: {reason:.1000}", text.trim_end())
         })?;
     }
     Ok(())

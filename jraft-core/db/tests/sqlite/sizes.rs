@@ -25,6 +25,7 @@ fn value_above_limit_fails_command_and_read() {
         "randomblob(900000000)",
         "zeroblob(900000000)",
         "hex(zeroblob(40000000))",
+        "printf('%.*c', 900000000, 'x')",
         "replace(hex(zeroblob(1000)), '0', hex(zeroblob(100000)))",
         &format!(
             "({NUMBERS} SELECT group_concat(hex(zeroblob(500000))) FROM (SELECT * FROM n LIMIT 99))"

@@ -15,6 +15,8 @@
 //! - **An exceeded quota** counts as a full disk.
 //! - **No file is mapped into memory,** where an I/O error would end the process.
 //!
+//! Its connections also correct the function `printf` of older versions of SQLite (`printf.rs`).
+//!
 //! Other users of SQLite in the process are not affected. Any program can read the files, except
 //! while they are open with [`WalIndex::Heap`]. The pages that it writes have no checksums, and so
 //! count as corrupt.
@@ -22,6 +24,7 @@
 mod database_file;
 mod file;
 mod page;
+mod printf;
 mod registration;
 mod system_file;
 mod temporary_file;
@@ -115,6 +118,7 @@ impl Vfs {
     /// Fails like [`Connection::open_with_flags`].
     pub fn connect(&self, path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
         let db = Connection::open_with_flags_and_vfs(path, flags, self.0.registration.name())?;
+        printf::correct(&db)?;
         if self.has_checksums() {
             // This affects only a file that is still empty.
             let mut bytes = page::RESERVED_BYTES as c_int;

@@ -211,6 +211,9 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
                 reason: truncate_text(halted.reason.message().to_owned()),
             }
         }
+        LogEvent::DatabaseCorrupt(page) => RecordKind::StateMachineFailed {
+            reason: truncate_text(format!("its database is corrupt: {page}")),
+        },
         LogEvent::NoLeader(_, code) => RecordKind::NoLeader { code: *code },
         // Unlike a `SlowCall`, this state machine call is still running, and blocks all applies.
         LogEvent::StuckCall(..) => RecordKind::StateMachineFailed { reason: event.describe() },
