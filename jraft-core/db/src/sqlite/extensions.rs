@@ -81,7 +81,9 @@ pub(super) struct Extensions(Vec<Extension>);
 impl Extensions {
     /// Lists what `db` has beyond an unprepared connection.
     pub(super) fn of(db: &Connection) -> Result<Self> {
-        let built_in = list(&Connection::open_in_memory()?)?;
+        let unprepared = Connection::open_in_memory()?;
+        jraft_sqlite_vfs::correct_printf(&unprepared)?;
+        let built_in = list(&unprepared)?;
         Ok(Self(list(db)?.difference(&built_in).cloned().collect()))
     }
 

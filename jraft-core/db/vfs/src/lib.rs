@@ -41,6 +41,7 @@ use jraft_spi::storage::is_disk_full;
 use parking_lot::RwLock;
 use rusqlite::{Connection, OpenFlags, ffi};
 
+pub use self::printf::correct_printf;
 use self::registration::Registration;
 use self::wal::Frames;
 use self::wal::mark::{Mark, MarkFile};
@@ -118,7 +119,7 @@ impl Vfs {
     /// Fails like [`Connection::open_with_flags`].
     pub fn connect(&self, path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
         let db = Connection::open_with_flags_and_vfs(path, flags, self.0.registration.name())?;
-        printf::correct(&db)?;
+        correct_printf(&db)?;
         if self.has_checksums() {
             // This affects only a file that is still empty.
             let mut bytes = page::RESERVED_BYTES as c_int;

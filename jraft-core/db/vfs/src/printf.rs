@@ -21,8 +21,12 @@ static RETURNS_NULL: LazyLock<bool> = LazyLock::new(|| {
     Connection::open_in_memory().and_then(exceed_limit).unwrap_or(false)
 });
 
-/// Replaces both functions on `db`, if the linked SQLite needs that.
-pub(crate) fn correct(db: &Connection) -> Result<()> {
+/// Replaces `printf` and `format` on `db`, if the linked SQLite lets them exceed the limit on
+/// values without an error. [`Vfs::connect`](crate::Vfs::connect) does this too.
+///
+/// # Errors
+/// Fails if a statement of `db` is running.
+pub fn correct_printf(db: &Connection) -> Result<()> {
     if *RETURNS_NULL { replace(db) } else { Ok(()) }
 }
 
