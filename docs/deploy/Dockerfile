@@ -5,7 +5,7 @@ WORKDIR /jraft
 COPY . .
 RUN cargo build --profile deploy --locked -p jraft-example -p jraft-kv -p jraft-admin \
     --bin counter-server --bin counter-client --bin jraft-kv --bin jraft-admin \
-    --features jraft-example/tls,jraft-example/on-disk
+    --features jraft-example/on-disk
 
 FROM debian:bookworm-slim
 COPY --from=build /jraft/target/deploy/counter-server /jraft/target/deploy/counter-client \

@@ -15,9 +15,9 @@ pub use jraft_spi::format::{Format, UnsupportedFormat};
 pub use jraft_spi::message::SupportedVersions;
 use jraft_spi::rpc::{RaftClientService, RaftRpcFactory};
 pub use jraft_spi::storage::is_disk_full;
-use jraft_spi::{Endpoint, GroupId, ParseError, PeerId};
+use jraft_spi::{Endpoint, GroupId, ParseError, PeerId, Status};
 #[cfg(feature = "wal")]
-use jraft_spi::{Status, snapshot::SnapshotTable, storage::StorageError};
+use jraft_spi::{snapshot::SnapshotTable, storage::StorageError};
 #[cfg(feature = "wal")]
 use jraft_storage::Disk;
 #[cfg(feature = "wal")]
@@ -37,6 +37,8 @@ pub use crate::backup::{
 use crate::client::{Client, GroupClient};
 use crate::node::NodeManager;
 pub use crate::service::admin::backup::Replica;
+#[cfg(feature = "tls")]
+pub use crate::service::{Role, Secrets};
 pub use crate::state_machine::DATABASE_FILE;
 pub use crate::worker::snapshot::pipe::{PipeReader, PipeWriter, pipe};
 use crate::{
@@ -47,6 +49,12 @@ use crate::{
 /// What the status page, `jraft-cluster` and `jraft-admin` share.
 pub mod health {
     pub use crate::admin::health::*;
+}
+
+/// What the arguments of a machine share with those of a member.
+#[cfg(feature = "cli")]
+pub mod cli {
+    pub use crate::cli::process::{ProcessSettings, log_level_parser};
 }
 
 /// What `jraft-cluster` needs of a replica.
@@ -134,6 +142,11 @@ pub trait RuntimeExt {
 
     fn process_report(&self) -> ProcessReport;
 
+    fn unless_blocked<T>(
+        &self,
+        work: impl Future<Output = T> + Send,
+    ) -> impl Future<Output = Result<T, Status>> + Send;
+
     fn node_manager(&self) -> &NodeManager;
 }
 
@@ -157,6 +170,10 @@ impl RuntimeExt for Runtime {
 
     fn process_report(&self) -> ProcessReport {
         Self::process_report(self)
+    }
+
+    async fn unless_blocked<T>(&self, work: impl Future<Output = T> + Send) -> Result<T, Status> {
+        Self::unless_blocked(self, work).await
     }
 
     fn node_manager(&self) -> &NodeManager {

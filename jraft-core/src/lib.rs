@@ -47,6 +47,7 @@
 //! # Where to start
 //!
 //! - Implement [`App`], start it with [`RaftGroupService`], and use it through [`AppHandle`].
+//! - The module `cli` has the arguments and the life cycle of such a program in production.
 //! - A program that is not a member calls the group through a [`client`].
 //! - To work with raw bytes, or to share a group with SOFAJRaft nodes, implement [`StateMachine`].
 //!   [`RaftGroupBuilder`] compares the three ways to start a group.
@@ -82,9 +83,12 @@
 //! | ------- | ------- | ------- |
 //! | `bolt` | yes | the TCP transport |
 //! | `wal` | yes | the write-ahead log and snapshots on disk, and [`StoredApp`] |
+//! | `tls` | yes | TLS with a secret or with certificates, without a C compiler |
+//! | `signal` | yes | [`shutdown_signal`] |
+//! | `cli` | no | a ready-made `main` for a member, in the module `cli` |
+//! | `axum` | no | [`rpc::AppListener`] as a listener of `axum::serve` |
 //! | `http` | no | an HTTP server for the status page, Prometheus metrics and health checks |
 //! | `prometheus-client` | no | a [`Runtime`] as a collector of the `prometheus-client` crate |
-//! | `tls` | no | TLS for all connections, without a C compiler |
 //! | `grpc` | no | SOFAJRaft's gRPC protocol, which [`rpc_protocol`](option::RuntimeOptions::rpc_protocol) selects |
 //! | `tls-ring`, `tls-aws-lc` | no | TLS with `ring` or `aws-lc-rs` as the crypto provider |
 //! | `tracing` | no | logging through the `tracing` crate |
@@ -101,6 +105,8 @@ pub mod admin;
 mod app;
 #[cfg(feature = "wal")]
 pub mod backup;
+#[cfg(feature = "cli")]
+pub mod cli;
 pub mod client;
 mod command;
 mod error;
@@ -180,9 +186,12 @@ pub mod option {
     };
 }
 
-/// Application RPCs on a node's port, and the traits for a custom transport.
+/// Application RPCs on a node's port, a port for the application's own server, and the traits
+/// for a custom transport.
 pub mod rpc {
     pub use crate::service::UserClient;
+    #[cfg(feature = "bolt")]
+    pub use crate::service::app_listener::{AppListener, Caller};
     #[cfg(feature = "bolt")]
     #[doc(inline)]
     pub use jraft_rpc::{Accept, Accepted, Net, Stream, TcpNet};

@@ -1,15 +1,14 @@
-//! A replicated key-value store with an HTTP API on every member. Run these in three terminals:
+//! A replicated key-value store with an HTTP API on every member. From the repository root, run:
 //!
 //! ```sh
-//! cargo run --example kv -- 127.0.0.1:9081 127.0.0.1:8081
-//! 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/kv1 cargo run --example kv -- 127.0.0.1:9082
-//! 127.0.0.1:8082 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/kv2 cargo run --example kv --
-//! 127.0.0.1:9083 127.0.0.1:8083 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/kv3
-//! ```
+//! cargo build --example kv
+//! export JRAFT_SEEDS=127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
+//! for n in 1 2 3; do
+//!   target/debug/examples/kv --http 127.0.0.1:908$n --raft 127.0.0.1:808$n \
+//!     --data data/kv$n --log-level warn &
+//! done
+//! cargo run -p jraft-admin -- 127.0.0.1:8081 init       # once in the life of the group
 //!
-//! Then, in a fourth terminal:
-//!
-//! ```sh
 //! curl -X PUT 127.0.0.1:9081/kv/greeting -d hello
 //! curl 127.0.0.1:9082/kv/greeting                  # hello
 //! curl 127.0.0.1:9083/watch/greeting &             # returns when the value changes
@@ -27,7 +26,9 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
-use jraft_core::{App, AppHandle, RaftGroupService};
+use clap::Parser;
+use jraft_core::cli::MemberArgs;
+use jraft_core::{App, AppHandle};
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -94,32 +95,28 @@ async fn snapshot(store: StoreHandle) -> Response {
     }
 }
 
+#[derive(Parser)]
+struct Args {
+    /// The address for HTTP clients. With --secret, they need HTTPS and a credential
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9081")]
+    http: String,
+    #[command(flatten)]
+    member: MemberArgs,
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let args: Vec<String> = std::env::args().collect();
-    let [_, http, me, peers, data] = args.as_slice() else {
-        return Err("arguments: HTTP ME PEERS DATA_DIR".into());
-    };
-    let service = RaftGroupService::builder("kv", me.as_str())
-        .initial_conf(peers.as_str())
-        .data_dir(data)
-        .start_app(Store::default())
-        .await?;
+    let args = Args::parse();
+    let member = args.member.start_app("kv", Store::default()).await?;
 
     let routes = Router::new()
         .route("/kv/{*key}", get(read).put(write).delete(remove))
         .route("/watch/{*key}", get(watch))
         .route("/snapshot", post(snapshot))
-        .with_state(service.handle().clone());
-    let listener = tokio::net::TcpListener::bind(http.as_str()).await?;
-    println!("listening on http://{http}");
+        .with_state(member.handle().clone());
+    let listener = member.bind(&args.http).await?;
+    println!("listening on {}", listener.address());
 
-    tokio::select! {
-        result = async { axum::serve(listener, routes).await } => result?,
-        error = service.stopped() => return Err(error.into()),
-        _ = jraft_core::shutdown_signal()? => {} // Ctrl-C or SIGTERM
-    }
-    // A leader transfers leadership before it exits, so clients see no errors.
-    service.shutdown().await?;
-    Ok(())
+    let server = axum::serve(listener, routes).with_graceful_shutdown(member.stopping());
+    Ok(member.run_with(server).await?)
 }

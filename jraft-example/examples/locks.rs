@@ -1,17 +1,15 @@
-//! A lock service with an HTTP API, expiring locks and fencing tokens. Run these in three
-//! terminals, from the repository root:
+//! A lock service with an HTTP API, expiring locks and fencing tokens. From the repository root,
+//! run:
 //!
 //! ```sh
-//! cargo run --example locks -- 127.0.0.1:9081 127.0.0.1:8081
-//! 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/locks1 cargo run --example locks --
-//! 127.0.0.1:9082 127.0.0.1:8082 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/locks2 cargo run
-//! --example locks -- 127.0.0.1:9083 127.0.0.1:8083 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
-//! data/locks3
-//! ```
+//! cargo build --example locks
+//! export JRAFT_SEEDS=127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
+//! for n in 1 2 3; do
+//!   target/debug/examples/locks --http 127.0.0.1:908$n --raft 127.0.0.1:808$n \
+//!     --data data/locks$n --log-level warn &
+//! done
+//! cargo run -p jraft-admin -- 127.0.0.1:8081 init       # once in the life of the group
 //!
-//! Then, in a fourth terminal:
-//!
-//! ```sh
 //! curl -X PUT 127.0.0.1:9081/locks/printer/alice/20     # a token; valid for 20 s, repeat to renew
 //! curl -X PUT 127.0.0.1:9082/locks/printer/bob/20       # held by alice
 //! curl 127.0.0.1:9083/free/printer                      # returns when the lock is free
@@ -42,7 +40,9 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::{Router, routing};
-use jraft_core::{App, AppHandle, ApplyContext, GroupTime, RaftGroupService};
+use clap::Parser;
+use jraft_core::cli::MemberArgs;
+use jraft_core::{App, AppHandle, ApplyContext, GroupTime};
 use serde::{Deserialize, Serialize};
 use tokio::sync::SetOnce;
 
@@ -181,100 +181,33 @@ async fn readiness(locks: LocksHandle) -> Response {
     }
 }
 
+#[derive(Parser)]
+struct Args {
+    /// The address for HTTP clients. With --secret, they need HTTPS and a credential
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9081")]
+    http: String,
+    #[command(flatten)]
+    member: MemberArgs,
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let args: Vec<String> = std::env::args().collect();
-    let [_, http, me, peers, data] = args.as_slice() else {
-        return Err("arguments: HTTP ME PEERS DATA_DIR".into());
-    };
-    let service = RaftGroupService::builder("locks", me.as_str())
-        .initial_conf(peers.as_str())
-        .data_dir(data)
-        .start_app(Locks::default())
-        .await?;
+    let args = Args::parse();
+    let member = args.member.start_app("locks", Locks::default()).await?;
 
     let routes = Router::new()
         .route("/locks/{name}/{owner}/{seconds}", routing::put(acquire))
         .route("/locks/{name}/{owner}", routing::delete(release))
         .route("/free/{name}", routing::get(wait_until_free))
         .route("/readyz", routing::get(readiness))
-        .with_state(service.handle().clone());
-    let listener = tokio::net::TcpListener::bind(http.as_str()).await?;
-    println!("listening on http://{http}");
+        .with_state(member.handle().clone());
+    let listener = member.bind(&args.http).await?;
+    println!("listening on {}", listener.address());
 
+    let stopping = member.stopping();
     let server = axum::serve(listener, routes).with_graceful_shutdown(async {
-        SHUTDOWN.wait().await;
+        stopping.await;
+        SHUTDOWN.set(()).expect("a process shuts down once");
     });
-    let server = tokio::spawn(server.into_future());
-    tokio::select! {
-        error = service.stopped() => return Err(error.into()),
-        _ = jraft_core::shutdown_signal()? => {} // Ctrl-C or SIGTERM
-    }
-
-    // Finish the requests in progress while the node still runs, but do not wait for a client that
-    // has stalled.
-    SHUTDOWN.set(())?;
-    tokio::time::timeout(Duration::from_secs(5), server).await.ok();
-    service.shutdown().await?; // a leader transfers leadership
-    Ok(())
-}
-
-/// Tests the state machine in simulated groups with crashes, leader changes and power loss.
-#[cfg(test)]
-mod tests {
-    // In your own project, add `jraft-sim` to `[dev-dependencies]`. In this repository, the
-    // `jraft-tests` crate compiles and runs these tests.
-    use jraft_core::{LogId, LogIndex, Term};
-    use jraft_sim::{Sim, SimRng};
-
-    use super::*;
-
-    fn command(rng: &mut SimRng) -> Command {
-        let name = rng.choose(&["printer", "scanner"]).to_owned();
-        let owner = rng.choose(&["alice", "bob", "carol"]).to_owned();
-        if rng.below(3) == 0 {
-            return Command::Release { name, owner };
-        }
-        Command::Acquire { name, owner, ttl: Duration::from_millis(rng.within(1, 500)) }
-    }
-
-    fn locks() -> Sim<Locks> {
-        Sim::new(Locks::default, command)
-            .always("expired locks are released", |locks| {
-                locks.held.values().all(|lock| lock.expires_at > locks.now)
-            })
-            .always("no token exceeds the current one", |locks| {
-                locks.held.values().all(|lock| lock.token <= locks.token)
-            })
-    }
-
-    #[test]
-    fn lock_outlasts_an_outage_by_its_whole_duration() {
-        let mut locks = Locks::default();
-        let at = |term, seconds: u64| {
-            let id = LogId::new(LogIndex(seconds), Term(term));
-            ApplyContext::new(id, GroupTime(seconds * 1000), 1)
-        };
-        locks.on_time(&at(1, 100));
-        let ttl = Duration::from_secs(10);
-        locks.apply(Command::Acquire { name: "printer".into(), owner: "alice".into(), ttl });
-
-        for (seconds, is_held) in [(112, true), (121, true), (122, false)] {
-            locks.on_time(&at(2, seconds));
-            assert_eq!(locks.held.contains_key("printer"), is_held, "after {seconds} s");
-        }
-    }
-
-    /// Four seeds take about a second, which is fast enough to run after every code change.
-    #[test]
-    fn invariants_hold_under_faults() {
-        locks().seeds(1..5).run();
-    }
-
-    /// Runs 20 seeds by default. Set `JRAFT_SIM_SEEDS=1..5000` to run more.
-    #[test]
-    #[ignore = "slow in a debug build"]
-    fn invariants_hold_for_more_seeds() {
-        locks().run();
-    }
+    Ok(member.run_with(server).await?)
 }

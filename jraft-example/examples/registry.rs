@@ -1,17 +1,14 @@
-//! A service registry, with leases and long polls. Its members join by themselves. Run these in
-//! three terminals, from the repository root:
+//! A service registry, with leases and long polls. From the repository root, run:
 //!
 //! ```sh
-//! cargo run --example registry -- 127.0.0.1:9081 127.0.0.1:8081 127.0.0.1:8081,127.0.0.1:8082
-//! data/registry1 cargo run --example registry -- 127.0.0.1:9082 127.0.0.1:8082
-//! 127.0.0.1:8081,127.0.0.1:8082 data/registry2 cargo run --example registry -- 127.0.0.1:9083
-//! 127.0.0.1:8083 127.0.0.1:8081,127.0.0.1:8082 data/registry3
-//! ```
-//!
-//! Then, in a fourth terminal:
-//!
-//! ```sh
+//! cargo build --example registry
+//! export JRAFT_SEEDS=127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
+//! for n in 1 2 3; do
+//!   target/debug/examples/registry --http 127.0.0.1:908$n --raft 127.0.0.1:808$n \
+//!     --data data/registry$n --log-level warn &
+//! done
 //! cargo run -p jraft-admin -- 127.0.0.1:8081 init       # once in the life of the group
+//!
 //! curl -X PUT 127.0.0.1:9081/services/web/10.0.0.7:80   # valid for 10 s; repeat to renew
 //! curl 127.0.0.1:9082/services/web                      # a revision, and the instances
 //! curl 127.0.0.1:9083/services/web/after/REVISION       # returns when they have changed
@@ -36,7 +33,9 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::{Router, routing};
-use jraft_core::{App, AppHandle, ApplyContext, GroupTime, RaftGroupService};
+use clap::Parser;
+use jraft_core::cli::MemberArgs;
+use jraft_core::{App, AppHandle, ApplyContext, GroupTime};
 use serde::{Deserialize, Serialize};
 
 const LEASE: Duration = Duration::from_secs(10);
@@ -155,28 +154,29 @@ fn http_error(error: impl Into<jraft_core::Error>) -> (StatusCode, String) {
     (status, format!("{}\n", error.public_message()))
 }
 
+#[derive(Parser)]
+struct Args {
+    /// The address for HTTP clients. With --secret, they need HTTPS and a credential
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9081")]
+    http: String,
+    #[command(flatten)]
+    member: MemberArgs,
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let args: Vec<String> = std::env::args().collect();
-    let [_, http, me, seeds, data] = args.as_slice() else {
-        return Err("arguments: HTTP ME SEEDS DATA_DIR".into());
-    };
-    let builder = RaftGroupService::builder("registry", me.as_str()).seeds(seeds.as_str());
-    let service = builder.data_dir(data).start_app(Registry::default()).await?;
+    let args = Args::parse();
+    let member = args.member.start_app("registry", Registry::default()).await?;
 
     let routes = Router::new()
         .route("/services/{name}/{address}", routing::put(register))
         .route("/services/{name}", routing::get(list))
         .route("/services/{name}/after/{revision}", routing::get(poll))
-        .with_state(service.handle().clone());
-    let listener = tokio::net::TcpListener::bind(http.as_str()).await?;
-    println!("listening on http://{http}");
+        .with_state(member.handle().clone());
+    let listener = member.bind(&args.http).await?;
+    println!("listening on {}", listener.address());
 
     // A shutdown closes the open polls. Their clients retry on another member, and miss nothing.
-    tokio::select! {
-        result = async { axum::serve(listener, routes).await } => result?,
-        error = service.stopped() => return Err(error.into()),
-        _ = jraft_core::shutdown_signal()? => {} // Ctrl-C or SIGTERM
-    }
-    Ok(service.shutdown().await?)
+    let server = axum::serve(listener, routes).with_graceful_shutdown(member.stopping());
+    Ok(member.run_with(server).await?)
 }

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use futures_util::future::join_all;
+use jraft_core::cli::TlsArgs;
 use jraft_core::client::{Client, GroupClient};
 use jraft_core::members::{Endpoint, ParseError};
 use jraft_core::rpc::RpcError;
 use jraft_core::{Configuration, Error, GroupId, PeerId, Runtime};
 use serde::Serialize;
 
-use crate::certificates::Certificates;
 use crate::counter::{Add, Counter, Stats, group_names};
 use crate::load::{Sums, Workload, WorkloadOptions, WorkloadStats};
 use crate::protocol::ProtocolArgs;
@@ -62,7 +62,7 @@ pub struct ClientArgs {
     pub protocol: ProtocolArgs,
     /// TLS arguments.
     #[command(flatten)]
-    pub certificates: Certificates,
+    pub tls: TlsArgs,
 }
 
 /// A subcommand of `counter-client`.

@@ -1,15 +1,7 @@
 //! Errors for command-line arguments that need an optional Cargo feature of this crate.
 //!
-//! TLS and the databases take long to compile, so the demo is built without them. Their arguments
+//! The databases take long to compile, so the demo is built without them. Their arguments
 //! exist in every build, so that using one results in an error that names the feature.
-
-/// Checks that this build supports TLS.
-///
-/// # Errors
-/// Returns a message that names the missing feature.
-pub fn require_tls() -> Result<(), String> {
-    require("tls", cfg!(feature = "tls"))
-}
 
 /// Checks that this build has the rows store.
 ///

@@ -8,7 +8,6 @@
 //!   groups in one database.
 //! - [`server`]: the server process, with graceful shutdown. It uses [`settings`] for its options
 //!   and [`logging`] for its log.
-//! - [`certificates`]: command-line arguments for TLS.
 //! - [`client`]: a command-line program on top of `jraft_core::client`.
 //!
 //! The demo (`cargo run`) uses [`cluster`] and [`load`] to kill servers under load and
@@ -16,7 +15,6 @@
 //! `tests/bench`.
 #![forbid(unsafe_code)]
 
-pub mod certificates;
 pub mod client;
 pub mod cluster;
 pub mod counter;

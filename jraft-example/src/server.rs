@@ -6,21 +6,21 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::builder::{EnumValueParser, TypedValueParser};
+use clap::builder::{BoolishValueParser, EnumValueParser, TypedValueParser};
 use clap::{Parser, ValueEnum};
 use futures_util::future::{LocalBoxFuture, join_all, select_all, try_join_all};
+use jraft_core::cli::{AccessArgs, TlsArgs};
 use jraft_core::members::{Endpoint, ParseError};
-use jraft_core::rpc::Access;
+use jraft_core::rpc::{Access, Identity};
 use jraft_core::status::MetricsLevel;
 use jraft_core::task::Application;
 use jraft_core::{
     AppHandle, ApplyError, Configuration, GroupId, NodeOptions, PeerId, RaftError,
-    RaftGroupBuilder, RaftGroupService, Rejection, Runtime, StartError, Status,
+    RaftGroupBuilder, RaftGroupService, Rejection, Runtime, RuntimeBuilder, StartError, Status,
 };
 use slog::Level;
 use tokio::sync::oneshot;
 
-use crate::certificates::{AccessArgs, Certificates};
 use crate::counter::{Add, Counter, Stats, group_names};
 #[cfg(feature = "on-disk")]
 use crate::ledger::{Ledger, Table};
@@ -31,6 +31,7 @@ use crate::{features, logging, real_time};
 /// Run one node of a replicated counter
 #[derive(Parser, Clone, Debug)]
 #[command(name = "counter-server", version, after_help = EXAMPLES)]
+#[command(mut_args(TlsArgs::for_server))]
 pub struct ServerArgs {
     /// Data directory; each node needs its own
     pub data_dir: PathBuf,
@@ -58,8 +59,7 @@ pub struct ServerArgs {
     #[command(flatten)]
     pub settings: Settings,
     /// Serve the dashboard, Prometheus metrics and health probes on this address, e.g.
-    /// 127.0.0.1:9090. With --cert it uses HTTPS, and browsers and Prometheus need a client
-    /// certificate
+    /// 127.0.0.1:9090. With TLS it uses HTTPS, and Prometheus needs a credential
     #[arg(long, value_name = "ADDRESS")]
     pub status: Option<Endpoint>,
     /// What to log: error, warn or info
@@ -83,9 +83,19 @@ pub struct ServerArgs {
     /// The RPC protocol.
     #[command(flatten)]
     pub protocol: ProtocolArgs,
+    /// Without TLS, listen on other than loopback addresses. Anyone who can reach them can then
+    /// read and change all data
+    #[arg(long, env = "JRAFT_INSECURE", help_heading = "Access")]
+    #[arg(value_parser = BoolishValueParser::new())]
+    pub insecure: bool,
+    /// With TLS: the name of a client that may read and change the counter; may be repeated
+    /// [default: every client]
+    #[arg(long = "client", value_name = "NAME", help_heading = "Access")]
+    #[arg(requires = "tls_identity")]
+    pub clients: Vec<String>,
     /// TLS arguments.
     #[command(flatten)]
-    pub certificates: Certificates,
+    pub tls: TlsArgs,
     /// Authorization arguments.
     #[command(flatten)]
     pub access: AccessArgs,
@@ -126,6 +136,10 @@ and, in another terminal
 With seeds, nodes join and move by themselves. Start three or more like this, and create the group once:
   counter-server data/1 counter 127.0.0.1:8081 --seeds 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
   jraft-admin 127.0.0.1:8081 init
+
+On several hosts, the nodes need a secret. Their clients use it too, or get a credential:
+  jraft-admin new-secret jraft.secret
+  counter-server data counter 10.0.0.1:8081 --seeds 10.0.0.1:8081,10.0.0.2:8081 --secret jraft.secret
 
 Node options are read from a file; --set overrides them:
   counter-server data/1 counter SELF PEERS --options node.toml --set election_timeout_ms=500
@@ -171,9 +185,11 @@ async fn serve(args: ServerArgs, mut base: NodeOptions) -> Result<ExitCode, Box<
     let signal = real_time::shutdown_signal()?;
 
     let metrics = if args.metrics_totals { MetricsLevel::Totals } else { MetricsLevel::PerGroup };
-    let runtime = args
-        .certificates
-        .runtime_builder_with_access(&args.access)
+    let files = args.access.tls_files(&args.tls, args.me.endpoint())?;
+    let has_tls = files.is_some();
+    let runtime = files.into_iter().fold(Runtime::builder(), RuntimeBuilder::tls);
+    let runtime = if args.insecure { runtime.insecure() } else { runtime };
+    let runtime = runtime
         .options(options.runtime.clone())
         .logger(logging::to_stderr(args.log_level))
         .metrics(metrics)
@@ -181,8 +197,7 @@ async fn serve(args: ServerArgs, mut base: NodeOptions) -> Result<ExitCode, Box<
 
     // Serve the status port first, so that a long log recovery can be monitored.
     let status_port = match &args.status {
-        #[cfg(feature = "tls")]
-        Some(endpoint) if args.certificates.cert.is_some() => {
+        Some(endpoint) if has_tls => {
             Some(runtime.serve_status_with_tls(&endpoint.to_string()).await?)
         }
         Some(endpoint) => Some(runtime.serve_status(&endpoint.to_string()).await?),
@@ -198,19 +213,19 @@ async fn serve(args: ServerArgs, mut base: NodeOptions) -> Result<ExitCode, Box<
         .map(|group| builder(&ServerArgs { group, ..args.clone() }, options.clone(), &runtime));
     match args.on_disk {
         None => {
-            run_until_exit(builders.map(|builder| start(builder, &args.access)), &args, signal)
+            run_until_exit(builders.map(|builder| start(builder, &args.clients)), &args, signal)
                 .await
         }
         #[cfg(feature = "on-disk")]
         Some(StoreKind::Rows) => {
             let starts = builders
-                .map(|builder| start_on_disk::<jraft_db::rows::Rows>(builder, &args.access));
+                .map(|builder| start_on_disk::<jraft_db::rows::Rows>(builder, &args.clients));
             run_until_exit(starts, &args, signal).await
         }
         #[cfg(feature = "sqlite")]
         Some(StoreKind::Sqlite) => {
             let starts = builders
-                .map(|builder| start_on_disk::<jraft_db::sqlite::Sqlite>(builder, &args.access));
+                .map(|builder| start_on_disk::<jraft_db::sqlite::Sqlite>(builder, &args.clients));
             run_until_exit(starts, &args, signal).await
         }
         #[cfg(not(feature = "sqlite"))]
@@ -249,18 +264,18 @@ async fn run_until_exit<H>(
     Ok(ExitCode::SUCCESS)
 }
 
-async fn start(builder: RaftGroupBuilder, access: &AccessArgs) -> Started<AppHandle<Counter>> {
+async fn start(builder: RaftGroupBuilder, clients: &[String]) -> Started<AppHandle<Counter>> {
     let service = builder.start_app(Counter::default()).await?;
-    serve_clients(service, access, |counter| Ok(counter.value))
+    serve_clients(service, clients, |counter| Ok(counter.value))
 }
 
 #[cfg(feature = "on-disk")]
 async fn start_on_disk<S: Table>(
     builder: RaftGroupBuilder,
-    access: &AccessArgs,
+    clients: &[String],
 ) -> Started<jraft_core::StoredHandle<Ledger<S>>> {
     let service = builder.start_stored(Ledger::<S>::default()).await?;
-    serve_clients(service, access, |db: &S::View| {
+    serve_clients(service, clients, |db: &S::View| {
         let (_count, value) = Ledger::<S>::count_and_value(db)?;
         Ok(value)
     })
@@ -269,7 +284,7 @@ async fn start_on_disk<S: Table>(
 /// Serves client requests on the member's Raft port. `value` reads the counter.
 fn serve_clients<A: Application<Command = Add, Reply = Option<i64>>>(
     service: RaftGroupService<AppHandle<A>>,
-    access: &AccessArgs,
+    clients: &[String],
     value: fn(&A::View) -> Result<i64, ApplyError>,
 ) -> Started<AppHandle<A>> {
     let read = move |counter: AppHandle<A>| async move {
@@ -281,11 +296,14 @@ fn serve_clients<A: Application<Command = Add, Reply = Option<i64>>>(
         Stats::respond(counter.node(), async { Ok(read(counter.clone()).await?) }).await
     })?;
 
-    // With TLS, only clients with a certificate from a trusted CA reach this access check.
-    let access = access.clone();
+    // With TLS, only clients with a trusted certificate reach this access check.
+    let clients = clients.to_vec();
+    let is_listed = move |identity: &Identity| {
+        clients.is_empty() || identity.names.iter().any(|name| clients.contains(name))
+    };
     let counter = service.handle().clone();
     service.serve_async::<Counter, _>(
-        move |identity, _| access.allows_client(identity),
+        move |identity, _| identity.is_none_or(&is_listed),
         move |()| read(counter.clone()),
     )?;
     Ok(service)

@@ -254,11 +254,22 @@ struct HttpMember {
 }
 
 impl HttpMember {
-    fn start(program: &str, me: &str, peers: &str, data: &Path) -> Self {
+    fn start(program: &str, me: &str, seeds: &str, data: &Path) -> Self {
         let http = free_address();
         let mut command = Command::new(example(program));
-        command.args([&http, me, peers]).arg(data.join(port_of(me)));
-        Self { process: Process::start(&mut command), http_address: http }
+        command.args(["--http", &http, "--raft", me]).env("JRAFT_SEEDS", seeds);
+        let mut process = Process::start(command.arg("--data").arg(data.join(port_of(me))));
+        process.wait_for_line(|line| line.starts_with("listening on"));
+        Self { process, http_address: http }
+    }
+
+    /// Starts a member for each of `peers`, and creates their group.
+    async fn create(program: &str, peers: &[String], data: &Path) -> Vec<Self> {
+        let seeds = peers.join(",");
+        let members = peers.iter().map(|me| Self::start(program, me, &seeds, data)).collect();
+        let cli = CliService::new(&Runtime::new().unwrap());
+        cli.init(&program.parse().unwrap(), &seeds.parse().unwrap()).await.unwrap();
+        members
     }
 
     /// Retries a request, such as `GET /status`, until it completes. Returns the status and body.
@@ -297,7 +308,7 @@ async fn kv_replicates_and_recovers_from_snapshots() {
     let dir = tempfile::tempdir().unwrap();
     let peers = three_addresses();
     let start = |me: &String| HttpMember::start("kv", me, &peers.join(","), dir.path());
-    let mut members: Vec<HttpMember> = peers.iter().map(start).collect();
+    let mut members = HttpMember::create("kv", &peers, dir.path()).await;
     let ok = |value: &str| (200, value.to_owned());
     let written = ok("written\n");
     let missing = (404, "no such key\n".to_owned());
@@ -334,11 +345,7 @@ async fn registry_joins_by_itself_and_wakes_polls_only_for_changes() {
     let dir = tempfile::tempdir().unwrap();
     let peers = three_addresses();
     let start = |me: &String| HttpMember::start("registry", me, &peers[0], dir.path());
-    let mut members: Vec<HttpMember> = peers.iter().map(start).collect();
-    // Unlike `send`, the admin calls do not wait for a process to start.
-    for member in &mut members {
-        member.process.wait_for_line(|line| line.starts_with("listening on"));
-    }
+    let members: Vec<HttpMember> = peers.iter().map(start).collect();
     let cli = CliService::new(&Runtime::new().unwrap());
     let group = "registry".parse().unwrap();
     let seed = peers[0].parse().unwrap();
@@ -370,8 +377,7 @@ async fn registry_joins_by_itself_and_wakes_polls_only_for_changes() {
 async fn locks_expire_and_retries_are_idempotent() {
     let dir = tempfile::tempdir().unwrap();
     let peers = three_addresses();
-    let start = |me: &String| HttpMember::start("locks", me, &peers.join(","), dir.path());
-    let mut members: Vec<HttpMember> = peers.iter().map(start).collect();
+    let mut members = HttpMember::create("locks", &peers, dir.path()).await;
 
     #[expect(clippy::disallowed_methods, reason = "a client takes its IDs from its own clock")]
     let now = u128::from(GroupTime::from(std::time::SystemTime::now()).0);
@@ -407,8 +413,7 @@ async fn locks_expire_and_retries_are_idempotent() {
 #[cfg_attr(windows, ignore = "needs Unix signals")]
 async fn locks_exits_on_sigterm_while_client_waits() {
     let dir = tempfile::tempdir().unwrap();
-    let me = free_address();
-    let mut member = HttpMember::start("locks", &me, &me, dir.path());
+    let mut member = HttpMember::create("locks", &[free_address()], dir.path()).await.remove(0);
     assert_eq!(member.send("PUT /locks/printer/alice/600", "").await.0, 200);
     let mut waiting = TcpStream::connect(&member.http_address).await.unwrap();
     waiting.write_all(b"GET /free/printer HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
@@ -425,8 +430,7 @@ async fn locks_exits_on_sigterm_while_client_waits() {
 #[tokio::test]
 async fn watch_survives_snapshot_and_reports_change() {
     let dir = tempfile::tempdir().unwrap();
-    let me = free_address();
-    let member = HttpMember::start("kv", &me, &me, dir.path());
+    let member = HttpMember::create("kv", &[free_address()], dir.path()).await.remove(0);
     assert_eq!(member.send("PUT /kv/a", "old").await.0, 200);
     let watch = member.send("GET /watch/a", "");
     tokio::pin!(watch);
@@ -444,14 +448,13 @@ async fn watch_survives_snapshot_and_reports_change() {
     panic!("the watch did not report a change");
 }
 
-#[test]
+#[tokio::test]
 #[cfg_attr(windows, ignore = "Windows does not move a directory that is in use")]
-fn kv_prints_readable_error_when_node_fails() {
+async fn kv_prints_readable_error_when_node_fails() {
     let dir = tempfile::tempdir().unwrap();
-    let (me, data) = (free_address(), dir.path().join("data"));
-    let mut command = Command::new(example("kv"));
-    let mut member = Process::start(command.args([&free_address(), &me, &me]).arg(&data));
-    assert!(member.next_line().starts_with("listening on"));
+    let peers = [free_address()];
+    let data = dir.path().join(port_of(&peers[0]));
+    let mut member = HttpMember::create("kv", &peers, dir.path()).await.remove(0).process;
     // Moving the data directory away makes the node fail.
     std::fs::rename(&data, dir.path().join("gone")).unwrap();
     let status = member.wait();

@@ -106,8 +106,7 @@ fn election_demo_prints_log_lines_of_nodes_and_summary() {
 fn argument_for_missing_feature_names_that_feature() {
     let server = [UNUSABLE_DIR, "counter", "127.0.0.1:1", "-"];
     for (feature, is_enabled, arguments) in [
-        ("tls", cfg!(feature = "tls"), &["--cert", "c", "--key", "k", "--ca", "a"][..]),
-        ("on-disk", cfg!(feature = "on-disk"), &["--on-disk"]),
+        ("on-disk", cfg!(feature = "on-disk"), &["--on-disk"][..]),
         ("sqlite", cfg!(feature = "sqlite"), &["--on-disk=sqlite"]),
     ] {
         let output = run(SERVER, &[&server, arguments].concat());

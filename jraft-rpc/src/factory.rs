@@ -1,9 +1,9 @@
 //! The factory for clients and servers of Bolt, the RPC protocol that SOFAJRaft uses. Corresponds
 //! to SOFAJRaft's `BoltRaftRpcFactory`.
 
-use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::rpc::{
@@ -29,7 +29,11 @@ pub struct BoltRpcFactory {
     options: RuntimeOptions,
     observed_addrs: ObservedAddrs,
     member_names: MemberNames,
+    check_port: PortCheck,
 }
+
+/// Decides whether a port that was just bound may accept connections.
+pub type PortCheck = Arc<dyn Fn(&dyn Accept) -> io::Result<()> + Send + Sync>;
 
 impl BoltRpcFactory {
     /// Creates a factory whose clients and servers run on the event loop of `env`.
@@ -41,7 +45,15 @@ impl BoltRpcFactory {
             options,
             observed_addrs: ObservedAddrs::default(),
             member_names: MemberNames::default(),
+            check_port: Arc::new(|_| Ok(())),
         }
+    }
+
+    /// Makes servers fail to start unless their port passes `check`.
+    #[must_use]
+    pub fn with_port_check(mut self, check: PortCheck) -> Self {
+        self.check_port = check;
+        self
     }
 
     /// Makes the factory share `observed_addrs` with the other factories of the process. Each
@@ -105,8 +117,10 @@ impl RaftRpcFactory for BoltRpcFactory {
         let observed_addrs = self.observed_addrs.clone();
         let member_names = self.member_names.clone();
         let listen_future = self.net.listen(&endpoint);
+        let check_port = Arc::clone(&self.check_port);
         Box::pin(async move {
-            let socket = listen_future.await.map_err(|error| listen_error(&endpoint, &error))?;
+            let socket = listen_future.await.and_then(|port| check_port(&*port).map(|()| port));
+            let socket = socket.map_err(|error| listen_error(&endpoint, &error))?;
             log_listen_addresses(&env.log, &endpoint, &*socket);
             let limits = PortLimits::new(&options, socket.connection_limit());
             let context = Context {
@@ -128,7 +142,7 @@ impl RaftRpcFactory for BoltRpcFactory {
     }
 }
 
-/// Logs the listening addresses, and warns about those that are likely to be unsafe or unreachable.
+/// Logs the listening addresses, and warns about those that are likely to be unreachable.
 fn log_listen_addresses(log: &Logger, endpoint: &Endpoint, socket: &dyn Accept) {
     let addresses = socket.addresses();
     let address_list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
@@ -138,13 +152,12 @@ fn log_listen_addresses(log: &Logger, endpoint: &Endpoint, socket: &dyn Accept) 
             "addresses" => address_list, "policy" => tls_acceptor.describe_policy());
         return;
     }
-    let Some(first_address) = addresses.first() else { return };
+    if addresses.is_empty() {
+        return;
+    }
     let has_host_name =
         endpoint.host().parse::<IpAddr>().is_err() && endpoint.host() != "localhost";
-    if first_address.ip().is_unspecified() {
-        warn!(log, "listening on all interfaces without TLS; anyone who can reach the port can read \
-         and modify the group"; "addresses" => address_list);
-    } else if has_host_name && addresses.iter().all(|address| address.ip().is_loopback()) {
+    if has_host_name && addresses.iter().all(|address| address.ip().is_loopback()) {
         warn!(log, "listening on loopback only, so other hosts cannot connect; check the host \
             name in /etc/hosts, or set `RaftGroupBuilder::listen`";
             "name" => endpoint.host(), "addresses" => address_list);

@@ -44,9 +44,9 @@ pub use io::{Accept, Accepted, Net, Stream, TcpNet};
 /// What the other jraft crates and their tests need. Not a stable API.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::factory::BoltRpcFactory;
+    pub use crate::factory::{BoltRpcFactory, PortCheck};
     #[cfg(feature = "tls")]
-    pub use crate::io::tls::{TlsError, TlsNet};
+    pub use crate::io::tls::{PortKind, Role, Secrets, TlsError, TlsNet};
     pub use crate::io::{
         Acceptor, Authenticated, HostCheck, PeerIdentity, PendingConnections, PendingSlot, PipeNet,
     };

@@ -7,7 +7,7 @@ restarts the killed member. Passes if every probe succeeds within 1 s and every 
 within 3 s.
 
 Uses loopback only, and needs OpenSSL 3 but not root. Build the programs first:
-cargo build --release -p jraft-example -p jraft-admin --bins --features jraft-example/tls
+cargo build --release -p jraft-example -p jraft-admin --bins
 """
 
 import argparse

@@ -7,7 +7,7 @@ connections never read a response. Passes if no member changes its role, every w
 no member's peak memory exceeds its peak under the write load alone by more than 64 MiB.
 
 Uses loopback only, and needs Linux and OpenSSL 3 but not root. Build the programs first:
-cargo build --release -p jraft-example --bins --features tls
+cargo build --release -p jraft-example --bins
 """
 
 import argparse

@@ -8,7 +8,7 @@ expires. It should be granted within 10 s of the previous grant or the last stop
 a new leader extends the lock. A busy machine can miss that bound, so only --timing enforces it.
 
 Uses loopback only, and needs libfaketime but not root. Build the example first:
-cargo build --release -p jraft-example --example locks
+cargo build --release -p jraft-example -p jraft-admin --bins --example locks
 """
 
 import argparse
@@ -20,6 +20,7 @@ import os
 import pathlib
 import random
 import signal
+import subprocess
 import sys
 import tempfile
 import threading
@@ -40,7 +41,7 @@ def parse_arguments():
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     release = pathlib.Path(__file__).resolve().parents[2] / "target/release"
     parser.add_argument("--programs", type=pathlib.Path, default=release,
-                        help="directory that contains examples/locks (default: target/release)")
+                        help="directory that has jraft-admin and examples/locks (default: target/release)")
     parser.add_argument("--rounds", type=int, default=12, help="rolling restarts (default: 12)")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="default: random")
     parser.add_argument("--logs", type=pathlib.Path, help="keep the members' output in this directory")
@@ -72,8 +73,9 @@ class Group:
 
     def start(self, member):
         addresses = [f"{HOST}:{self.args.first_port + 3 + other}" for other in MEMBERS]
-        command = [self.args.programs / "examples/locks", f"{HOST}:{self.args.first_port + member}",
-                   addresses[member], ",".join(addresses), self.directory / f"data{member}"]
+        command = [self.args.programs / "examples/locks",
+                   "--http", f"{HOST}:{self.args.first_port + member}", "--raft", addresses[member],
+                   "--seeds", ",".join(addresses), "--data", self.directory / f"data{member}"]
         environment = dict(os.environ, LD_PRELOAD=find_libfaketime(), FAKETIME_DONT_FAKE_MONOTONIC="1",
                            FAKETIME_TIMESTAMP_FILE=str(self.directory / f"skew{member}"),
                            FAKETIME_CACHE_DURATION="1")
@@ -153,6 +155,10 @@ def run(group, args):
     for member in MEMBERS:
         group.set_skew(member, 0)
         group.start(member)
+    for member in MEMBERS:
+        wait_until(lambda: group.request(member, "GET", "/readyz"), f"member {member} listens")
+    seed = f"{HOST}:{args.first_port + 3}"
+    subprocess.run([args.programs / "jraft-admin", seed, "init"], check=True)
     for member in MEMBERS:
         group.wait_until_ready(member)
     threading.Thread(target=compete, args=(group, grants, done), daemon=True).start()

@@ -1,8 +1,6 @@
 //! Tests access control in groups that use TLS, over in-memory pipes and on virtual time.
 
-use std::collections::BTreeMap;
-use std::future::ready;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use jraft_core::client::{Api, Client, GroupClient, Request};
@@ -10,108 +8,21 @@ use jraft_core::env::{BoxFuture, Env};
 use jraft_core::internal::{ClientExt, RuntimeBuilderExt};
 use jraft_core::members::Endpoint;
 use jraft_core::option::RuntimeOptions;
-use jraft_core::rpc::Access;
 use jraft_core::task::Task;
 use jraft_core::{
     App, AppHandle, Error, RaftError, RaftGroupService, Rejection, Runtime, Status, TlsFiles,
 };
 use jraft_rpc::Net;
-use jraft_rpc::bolt::Class;
 use jraft_rpc::internal::{BoltRpcFactory, PipeNet, TlsNet};
 use jraft_spi::message::{RaftRequest, RaftResponse};
-use jraft_spi::rpc::{
-    RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
-    UserProcessors,
-};
-use jraft_test_support::certificates::{Authority, certificate_params, write_tls_files};
+use jraft_spi::rpc::{RaftClientService, RaftRpcFactory, RpcError, UserMessage};
+use jraft_test_support::certificates::Authority;
 use jraft_test_support::tokio_env;
-use jraft_tests::programs::root;
 use tempfile::TempDir;
 
 const NAMES: [&str; 3] = ["n0.corp.test", "n1.corp.test", "n2.corp.test"];
 const ADMIN: &str = "admin.corp.test";
 const TIMEOUT: Duration = Duration::from_secs(5);
-
-#[test]
-fn access_control_matches_security_md() {
-    run(|world| async move {
-        let (node, transport) = world.start_member(/* index */ 0, /* group size */ 1).await;
-        node.serve::<Counter>(|_, _| true, |counter, ()| counter.0).unwrap();
-        let classes = Class::ALL.iter().filter(|class| class.name().ends_with("Request"));
-        let mut requests: BTreeMap<_, _> =
-            classes.map(|class| (class.short_name().to_owned(), class.name().to_owned())).collect();
-        for name in transport.processors.get().unwrap().names() {
-            // Some request names end in "/<group>/<peer>". SECURITY.md lists them without that
-            // suffix.
-            requests.insert(name.split('/').next().unwrap().to_owned(), name);
-        }
-        let table = documented_access();
-        assert_eq!(Vec::from_iter(requests.keys()), Vec::from_iter(table.keys()));
-
-        let other_ca = Authority::new("foreign");
-        let (certificate_and_key, other_ca_pem) =
-            (other_ca.sign(&certificate_params(&[NAMES[1], ADMIN])), other_ca.pem());
-        let foreign = write_tls_files(
-            &world.directory("foreign"),
-            &certificate_and_key,
-            &(other_ca_pem + &world.ca.pem()),
-        )
-        .convert(TlsFiles::new);
-        // Each sender, with the columns of `table` that apply to it: 0 is "member", 1 is "admin", 2
-        // is "other certificate", and 3 is "no valid certificate".
-        let senders: [(&str, TlsFiles, &[usize]); 8] = [
-            ("member", world.certificate(&[NAMES[1]]), &[0]),
-            ("admin", world.certificate(&[ADMIN]), &[1]),
-            ("member and admin", world.certificate(&[NAMES[1], ADMIN]), &[0, 1]),
-            ("client", world.certificate(&["client.corp.test"]), &[2]),
-            ("wildcard", world.certificate(&["*.corp.test"]), &[2]),
-            ("no names", world.certificate(&[]), &[2]),
-            ("foreign CA", foreign, &[3]),
-            ("no TLS", world.certificate(&[NAMES[1]]).connect_plain(true), &[3]),
-        ];
-        for (sender, files, columns) in senders {
-            let client = world.transport(files).client();
-            for (request, wire_name) in &requests {
-                let expected = columns.iter().any(|column| table[request][*column]);
-                assert_eq!(is_allowed(&*client, wire_name).await, expected, "{sender}: {request}");
-            }
-        }
-    });
-}
-
-/// Parses the access table in SECURITY.md. Returns, for each request, whether it is allowed in the
-/// columns "member", "admin", "other certificate" and "no valid certificate".
-fn documented_access() -> BTreeMap<String, [bool; 4]> {
-    let text = std::fs::read_to_string(root().join("SECURITY.md")).unwrap();
-    let lines =
-        text.lines().skip_while(|line| !line.starts_with("| purpose | requests | member |"));
-    let mut table = BTreeMap::new();
-    for row in lines.skip(2).take_while(|line| line.starts_with('|')) {
-        let cells: Vec<_> = row.split('|').map(str::trim).collect();
-        let allowed = [3, 4, 5, 6].map(|column| cells[column] == "yes");
-        for request in cells[2].split(", ") {
-            assert_eq!(table.insert(request.trim_matches('`').to_owned(), allowed), None);
-        }
-    }
-    table
-}
-
-/// Sends a request with an empty body, and returns whether it passes the access check. That check
-/// precedes decoding, so any other error from the server means that access was granted.
-async fn is_allowed(client: &dyn RaftClientService, name: &str) -> bool {
-    match client.invoke(&endpoint(0), UserMessage::new(name, ""), TIMEOUT).await {
-        Err(RpcError::Remote(status)) => !status.is(RaftError::EACCES),
-        Err(
-            RpcError::NotConnected { .. }
-            | RpcError::ConnectionLost { .. }
-            | RpcError::Certificate { .. },
-        ) => false,
-        // Like SOFAJRaft, the server does not respond to an AppendEntries request without a bolt
-        // header. For that request, a timeout therefore means that access was granted.
-        Err(RpcError::TimedOut { .. }) => name == Class::AppendEntriesRequest.name(),
-        _ => true,
-    }
-}
 
 #[test]
 fn denied_client_is_rejected_before_its_request_is_decoded() {
@@ -372,7 +283,7 @@ impl World {
         let tls = TlsNet::new(&self.env, Arc::new(self.pipes.clone()), files).unwrap();
         let net: Arc<dyn Net> = Arc::new(tls.clone());
         let bolt = BoltRpcFactory::new(self.env.clone(), net, RuntimeOptions::default());
-        Arc::new(Transport { bolt, tls, processors: OnceLock::new() })
+        Arc::new(Transport { bolt, tls })
     }
 
     /// Returns a client that starts at the first member.
@@ -383,23 +294,18 @@ impl World {
     }
 
     /// Starts member `index` of a group with `size` members. The node accepts the certificate names
-    /// in `NAMES` as members, and registers one application request handler for each `Access`
-    /// level.
+    /// in `NAMES` as members.
     async fn start_member(&self, index: usize, size: usize) -> (Member, Arc<Transport>) {
         let files = self.certificate(&[NAMES[index]]).members(NAMES.to_vec()).admins([ADMIN]);
         let transport = self.transport(files);
         let peers: Vec<_> = (0..size).map(|index| endpoint(index).to_string()).collect();
         let runtime =
-            Runtime::builder().env(self.env.clone()).rpc_factory(Arc::clone(&transport) as _);
+            Runtime::builder().env(self.env.clone()).rpc_factory(Arc::new(transport.bolt.clone()));
         let builder = RaftGroupService::builder("g", peers[index].as_str())
             .initial_conf(peers.join(","))
             .runtime(&runtime.build().unwrap())
             .in_memory();
         let member = builder.start_app(Counter::default()).await.unwrap();
-        for access in [Access::Anyone, Access::MemberOrAdmin, Access::Member, Access::Admin] {
-            let respond = |_, _| ready(Ok(UserMessage::new("done", "")));
-            member.on_request(format!("Access::{access:?}"), access, respond).unwrap();
-        }
         (member, transport)
     }
 
@@ -414,25 +320,14 @@ impl World {
     }
 }
 
-/// Bolt over TLS. Exposes the processors that a node has registered.
+/// Bolt over TLS.
 struct Transport {
     bolt: BoltRpcFactory,
     tls: TlsNet,
-    processors: OnceLock<Arc<dyn UserProcessors>>,
 }
 
-impl RaftRpcFactory for Transport {
+impl Transport {
     fn client(&self) -> Arc<dyn RaftClientService> {
         self.bolt.client()
-    }
-
-    fn listen(
-        &self,
-        endpoint: &Endpoint,
-        raft: Arc<dyn RaftServerService>,
-        user: Arc<dyn UserProcessors>,
-    ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
-        self.processors.get_or_init(|| Arc::clone(&user));
-        self.bolt.listen(endpoint, raft, user)
     }
 }

@@ -7,6 +7,7 @@ mod access;
 mod book;
 mod cluster;
 mod counter_options;
+mod exposure;
 // The simulator test of the `locks` example is compiled here. If `jraft-example` itself depended on
 // the simulator, all examples would be built with the simulator's hooks enabled.
 mod grpc;
@@ -16,6 +17,7 @@ mod locks;
 mod members;
 mod paused_timers;
 mod releases;
+mod roles;
 mod sharded_apps;
 mod sharded_errors;
 mod status_port;

@@ -235,7 +235,8 @@ fn std_fs_uses(files: &[Source]) -> Vec<String> {
 }
 
 /// The layers of `jraft-core`. Each may import only those that follow it in this list.
-const LAYERS: [&str; 14] = [
+const LAYERS: [&str; 15] = [
+    "cli",
     "monitor",
     "backup",
     "admin",

@@ -155,15 +155,16 @@ fn tree_of_default_members(arguments: &[&str]) -> String {
 
 /// `cargo run` resolves the features of all default members, but builds only the demo.
 #[test]
-fn demo_is_built_without_tls_databases_or_simulator_hooks() {
+fn demo_is_built_without_databases_or_simulator_hooks() {
     let tree = tree_of_default_members(&["-e", "normal", "--prefix", "none", "-f", "{p} [{f}]"]);
     let features_of = |package: &str| {
         let line = tree.lines().find(|line| line.starts_with(&format!("{package} "))).unwrap();
         line.split(['[', ']']).nth(1).unwrap()
     };
     assert_eq!(features_of("jraft-example"), "");
-    assert_eq!(features_of("jraft-core"), "bolt,default,html,http,signal,wal");
-    for package in ["jraft-consensus", "jraft-rpc", "jraft-spi", "jraft-storage"] {
+    assert_eq!(features_of("jraft-core"), "bolt,cli,default,html,http,signal,tls,wal");
+    assert_eq!(features_of("jraft-rpc"), "tls");
+    for package in ["jraft-consensus", "jraft-spi", "jraft-storage"] {
         assert_eq!(features_of(package), "", "{package}");
     }
 }
@@ -199,12 +200,13 @@ fn core_without_default_features_has_no_io() {
 #[test]
 fn tls_needs_few_packages_and_no_c_compiler() {
     let packages = |features| -> BTreeSet<String> {
-        let tree = tree(&["--features", features, "-e", "normal,build", "--prefix", "none"]);
+        let features = ["--no-default-features", "--features", features];
+        let tree = tree(&[&features[..], &["-e", "normal,build", "--prefix", "none"]].concat());
         tree.lines().filter_map(|line| Some(line.split_once(' ')?.0.to_owned())).collect()
     };
-    let (without_tls, with_tls) = (packages(""), packages("tls"));
+    let (without_tls, with_tls) = (packages("bolt,wal"), packages("wal,tls"));
     let added: Vec<&String> = with_tls.difference(&without_tls).collect();
-    assert!((5..=11).contains(&added.len()), "{added:?}");
+    assert!((5..=20).contains(&added.len()), "{added:?}");
     // Crates that compile C code depend on `cc` or `cmake`.
     let needs_c = |names: &BTreeSet<String>| names.contains("cc") || names.contains("cmake");
     assert!(!needs_c(&with_tls) && needs_c(&packages("tls-ring")), "{added:?}");

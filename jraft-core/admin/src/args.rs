@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::builder::FalseyValueParser;
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
-use jraft_cluster::cli::TlsArgs;
+use jraft_core::cli::TlsArgs;
 use jraft_core::members::{Endpoint, ParseError};
 use jraft_core::option::{RpcProtocol, RuntimeOptions};
 use jraft_core::{Configuration, GroupId, PeerId, Runtime};
@@ -14,6 +14,7 @@ use jraft_core::{Configuration, GroupId, PeerId, Runtime};
 use crate::admin::GroupChoice;
 use crate::cluster::ClusterCommand;
 use crate::paths::local_path;
+use crate::secret::SecretCommand;
 
 /// How long `reset-peers` waits for a leader. A member with priority 0 campaigns only after about
 /// ten election timeouts.
@@ -28,6 +29,7 @@ const MAX_WAIT: Duration = Duration::from_secs(86_400);
 #[command(name = "jraft-admin", version, after_help = EXAMPLES)]
 // The machines share these arguments, and must not start with the certificate of an operator's
 // shell. Only this program therefore reads them from the environment.
+#[command(mut_arg("credential", |arg| arg.env("JRAFT_CREDENTIAL")))]
 #[command(mut_arg("cert", |arg| arg.env("JRAFT_CERT")))]
 #[command(mut_arg("key", |arg| arg.env("JRAFT_KEY")))]
 #[command(mut_arg("ca", |arg| arg.env("JRAFT_CA")))]
@@ -60,7 +62,7 @@ pub(crate) struct Args {
     #[arg(long, global = true, env = "JRAFT_GRPC", value_parser = FalseyValueParser::new())]
     grpc: bool,
     #[command(flatten)]
-    tls: TlsArgs,
+    pub(crate) tls: TlsArgs,
 }
 
 impl Args {
@@ -77,7 +79,7 @@ impl Args {
             }
             (Command::Completions { .. }, _) => return args,
             (command, _) if command.is_local() => match args.peers {
-                Some(_) => "this command works on a local directory: omit PEERS",
+                Some(_) => "this command works on local files: omit PEERS",
                 None => return args,
             },
             (Command::Backup(_), _) if args.peers.is_none() => {
@@ -105,7 +107,11 @@ impl Args {
         if self.grpc {
             options.rpc_protocol = RpcProtocol::Grpc;
         }
-        Ok(self.tls.runtime_builder().options(options).build()?)
+        let runtime = self.tls.runtime_builder().options(options);
+        Ok(match self.command {
+            Command::Dashboard { insecure: true, .. } => runtime.insecure().build()?,
+            _ => runtime.build()?,
+        })
     }
 
     /// Returns how long to wait for a membership change or snapshot (`--wait`).
@@ -132,6 +138,8 @@ pub(crate) enum Command {
     /// Create a group, once, on the members that were started with seeds
     #[command(long_about = INIT)]
     Init,
+    #[command(flatten)]
+    Secret(SecretCommand),
     /// Check that a process can be stopped without the loss of a quorum
     #[command(long_about = CAN_RESTART)]
     CanRestart {
@@ -158,6 +166,9 @@ pub(crate) enum Command {
         /// The address to listen on; port 0 picks a free port
         #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
         listen: String,
+        /// Listen on other than a loopback address. Anyone who can reach it can then read the page
+        #[arg(long)]
+        insecure: bool,
     },
     /// Create, shrink, back up and recover a sharded cluster, such as jraft-kv
     #[command(subcommand)]
@@ -246,7 +257,7 @@ impl Command {
         match self {
             #[cfg(feature = "sqlite")]
             Self::Sqlite(_) => true,
-            Self::Completions { .. } => true,
+            Self::Completions { .. } | Self::Secret(_) => true,
             Self::Backup(args) => !args.from.is_empty(),
             Self::VerifyBackup { .. } | Self::Cluster(ClusterCommand::Readdress { .. }) => true,
             _ => false,
@@ -547,6 +558,8 @@ Exit status:
 
 Examples:
   export JRAFT_PEERS=127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
+  jraft-admin new-secret jraft.secret                  (for members on other hosts)
+  export JRAFT_SECRET_FILE=jraft.secret                (or JRAFT_CREDENTIAL=admin.pem)
   jraft-admin init                                     (create a group, once)
   jraft-admin status                                   (find what is wrong)
   jraft-admin why --since 15m                          (explain the last elections)

@@ -46,7 +46,8 @@ impl Admin {
             Command::Groups(filter) => self.list_groups(filter).await,
             Command::Why(args) => self.why(args).await,
             Command::Top { once } => self.top(*once).await,
-            Command::Dashboard { listen } => self.dashboard(listen).await,
+            Command::Secret(_) => unreachable!("that command needs no runtime"),
+            Command::Dashboard { listen, .. } => self.dashboard(listen).await,
             Command::Cluster(command) => {
                 command.run(self.cluster()?.on_progress(progress::of_cluster(bar)), bar).await
             }

@@ -13,6 +13,7 @@ mod output;
 mod paths;
 mod progress;
 mod reset;
+mod secret;
 mod snapshot;
 mod sql;
 #[cfg(feature = "sqlite")]
@@ -27,7 +28,7 @@ use std::process::ExitCode;
 use jraft_core::admin::CliService;
 
 use admin::Admin;
-use args::Args;
+use args::{Args, Command};
 use output::{EXIT_UNKNOWN, Failure, Output, print};
 
 #[tokio::main(flavor = "current_thread")]
@@ -46,6 +47,9 @@ async fn main() -> ExitCode {
 
 /// Runs the command. Shows a progress bar if standard error is a terminal.
 async fn run(args: &Args) -> Result<Output, Failure> {
+    if let Command::Secret(command) = &args.command {
+        return command.run(args.tls.secret());
+    }
     let runtime = args.runtime()?;
     let bar = progress::new_bar();
     let updated_bar = bar.clone();

@@ -11,6 +11,8 @@
 mod all_groups;
 mod one_group;
 #[cfg(feature = "sqlite")]
+mod secret;
+#[cfg(feature = "sqlite")]
 mod sql;
 mod tls;
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::admin_command;
 
-struct Notes;
+pub(crate) struct Notes;
 
 impl StoredApp for Notes {
     type Store = Sqlite;

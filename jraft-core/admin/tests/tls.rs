@@ -42,8 +42,8 @@ fn admin_tool_reports_access_errors() {
     cluster.commit_value(1);
     drop(certificates.issue("client"));
     for (name, arguments, expected) in [
-        ("client", &["status"][..], "only members and admins may send this request"),
-        ("client", &["status", "-g", "denied"], "only members and admins may send this request"),
+        ("client", &["status"][..], "only monitors, backup jobs, members and admins may"),
+        ("client", &["status", "-g", "denied"], "only monitors, backup jobs, members and admins"),
         ("client", &["transfer", "best", "-g", "denied"], "only admins may send this request"),
         // With `--member other`, the tool connects only to nodes whose certificate names "other".
         ("m0", &["leader", "-g", "denied", "--member", "other"], "is not listed in `members`"),

@@ -39,8 +39,8 @@ macro_rules! rpcs {
 }
 
 rpcs! {
-    Probe -> ProbeResponse, Anyone, 2 s;
-    RecentEvents -> Vec<Event>, MemberOrAdmin, 1 s;
+    Probe -> ProbeResponse, Authenticated, 2 s;
+    RecentEvents -> Vec<Event>, Monitor, 1 s;
     ConfirmRemoval -> (), MemberOrAdmin, 5 s;
     Install -> (), Admin, 10 s;
     Upload -> (), Admin, 30 s;

@@ -349,7 +349,7 @@ impl Subject<'_> {
         }
         // A wrong clock does not make the member unhealthy.
         warnings.extend(report.and_then(NodeReport::clock_warning));
-        warnings.extend(self.inventory.certificate_warning(peer.endpoint()));
+        warnings.extend(self.inventory.access_warnings(peer.endpoint()));
 
         let status = report.filter(|report| !report.is_sofajraft()).map(|report| &report.status);
         MemberHealth {

@@ -73,8 +73,11 @@ impl Inventory {
         inventory
     }
 
-    pub fn certificate_warning(&self, process: &Endpoint) -> Option<String> {
-        self.process_reports.get(process)?.certificate_warning()
+    /// Returns what an operator should know about the TLS of `process`.
+    pub fn access_warnings(&self, process: &Endpoint) -> impl Iterator<Item = String> {
+        let report = self.process_reports.get(process).copied().unwrap_or_default();
+        let openness = report.openness.map(|openness| openness.description().to_owned());
+        openness.into_iter().chain(report.certificate_warning())
     }
 
     /// Adds a node, and marks its process as listed.

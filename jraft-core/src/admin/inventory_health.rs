@@ -208,7 +208,7 @@ fn assess_processes(inventory: &Inventory, groups: &[GroupHealth]) -> Vec<Proces
             && process.warnings.is_empty()
         {
             process.warnings.extend(node.clock_warning());
-            process.warnings.extend(inventory.certificate_warning(peer.endpoint()));
+            process.warnings.extend(inventory.access_warnings(peer.endpoint()));
         }
     }
 

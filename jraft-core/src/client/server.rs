@@ -182,7 +182,7 @@ where
         &self.0.name
     }
 
-    /// Admits any sender, because `authorize` runs the application's access check.
+    /// Admits any client, because `authorize` runs the application's access check.
     fn access(&self) -> Access {
         Access::Anyone
     }

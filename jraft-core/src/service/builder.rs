@@ -18,7 +18,7 @@ use super::engine::SharedLogEngine;
 use super::error::StartError;
 use super::group_service::RaftGroupService;
 use super::plan::{Hooks, MakeProcessor, StartPlan, UnclaimedMember};
-use super::runtime::Runtime;
+use super::runtime::{Runtime, RuntimeBuilder};
 use super::storages::Storages;
 use crate::node::{ExtractCommand, Node};
 use crate::state_machine::{HostedMachine, PlainHost, StateMachine};
@@ -38,6 +38,7 @@ impl RaftGroupService {
     /// let builder = RaftGroupService::builder("counter", "node1.example:8081")
     ///     .seeds("node1.example:8081,node2.example:8081,node3.example:8081")
     ///     .listen("0.0.0.0:8081")
+    ///     .secret("jraft.secret")
     ///     .configure(|options| options.election_timeout_ms = 500);
     /// # drop(builder);
     /// ```
@@ -94,6 +95,8 @@ pub struct RaftGroupBuilder {
     extract_command: Option<ExtractCommand>,
     option_changes: Vec<ChangeOptions>,
     runtime: Option<Runtime>,
+    /// The settings for a runtime of its own, if any were made.
+    own_runtime: Option<RuntimeBuilder>,
     logger: Option<slog::Logger>,
     #[cfg(feature = "wal")]
     data_dir: Option<std::path::PathBuf>,
@@ -128,6 +131,7 @@ impl RaftGroupBuilder {
             extract_command: None,
             option_changes: Vec::new(),
             runtime: None,
+            own_runtime: None,
             logger: None,
             #[cfg(feature = "wal")]
             data_dir: None,
@@ -224,6 +228,26 @@ impl RaftGroupBuilder {
     {
         self.listen =
             Some(address.try_into().map_err(Into::into).and_then(Endpoint::validate_port));
+        self
+    }
+
+    /// Enables mutual TLS with the secret in the file `path`, from `jraft-admin new-secret`.
+    ///
+    /// On any but a loopback address, the start fails without this, [`insecure`](Self::insecure)
+    /// or a [runtime](Self::runtime) that has TLS. With a runtime, call
+    /// [`RuntimeBuilder::secret`] instead.
+    #[cfg(feature = "tls")]
+    pub fn secret(mut self, path: impl Into<std::path::PathBuf>) -> Self {
+        self.own_runtime = Some(self.own_runtime.unwrap_or_default().secret(path));
+        self
+    }
+
+    /// Lets the node listen on other than loopback addresses without TLS.
+    ///
+    /// **Anyone who can reach the port can then read and change all data.** With a
+    /// [runtime](Self::runtime), call [`RuntimeBuilder::insecure`] instead.
+    pub fn insecure(mut self) -> Self {
+        self.own_runtime = Some(self.own_runtime.unwrap_or_default().insecure());
         self
     }
 
@@ -455,7 +479,9 @@ impl RaftGroupBuilder {
     /// - [`StartError::Parse`], [`StartError::Options`], [`StartError::Missing`] or
     ///   [`StartError::Identity`] if the settings are invalid.
     /// - [`StartError::Storage`] or [`StartError::Listen`] if the storage or the listener cannot be
-    ///   opened, or if the stored data was written after a start with another method.
+    ///   opened, if the port would be [open to anyone](Self::secret), or if the stored data was
+    ///   written after a start with another method.
+    /// - [`StartError::Tls`] if the secret is invalid.
     /// - [`StartError::Duplicate`] if the node or a request name is already registered.
     /// - [`StartError::NotStopped`] if an earlier instance of the node does not stop within 10 s.
     /// - [`StartError::Threads`] if a thread cannot be spawned.
@@ -504,11 +530,17 @@ impl RaftGroupBuilder {
         for change in self.option_changes.drain(..) {
             change(&mut self.options);
         }
-        let builder = || Runtime::builder().options(self.options.runtime.clone());
-        let runtime = match (self.runtime.take(), &self.logger) {
-            (Some(runtime), _) => runtime,
-            (None, None) => builder().build()?,
-            (None, Some(logger)) => builder().logger(logger.clone()).build()?,
+        let runtime = match (self.runtime.take(), self.own_runtime.take()) {
+            (Some(runtime), None) => runtime,
+            (Some(_), Some(_)) => {
+                let message = "`secret` and `insecure` apply to all groups of a runtime: call them \
+                               on `Runtime::builder()`";
+                return Err(StartError::Tls(message.to_owned()));
+            }
+            (None, own) => {
+                let own = own.unwrap_or_default().options(self.options.runtime.clone());
+                self.logger.clone().into_iter().fold(own, RuntimeBuilder::logger).build()?
+            }
         };
         Ok(self.runtime.insert(runtime).clone())
     }

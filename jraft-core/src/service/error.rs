@@ -22,7 +22,8 @@ pub enum StartError {
     /// The storage could not be opened.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The listener could not be opened.
+    /// The listener could not be opened, or would be
+    /// [open to anyone](crate::RuntimeBuilder::insecure).
     #[error(transparent)]
     Listen(#[from] RpcError),
     /// A node with the same ID, or a processor with the same request name, is already registered.
@@ -41,6 +42,9 @@ pub enum StartError {
     /// A thread could not be spawned.
     #[error("cannot start a thread: {0}")]
     Threads(std::io::Error),
+    /// The signal with this name has asked the process to exit.
+    #[error("the start was interrupted by {0}")]
+    Interrupted(&'static str),
     /// A required setting is missing.
     #[error("{missing} is missing: call `.{call}(..)` on the builder")]
     Missing {

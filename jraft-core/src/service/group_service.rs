@@ -30,7 +30,7 @@ use crate::sync::Mutex;
 /// # -> Result<(), Box<dyn std::error::Error>> {
 /// let members = "10.0.0.1:8081,10.0.0.2:8081,10.0.0.3:8081";
 /// let builder = RaftGroupService::builder("counter", "10.0.0.1:8081").initial_conf(members);
-/// let service = builder.data_dir("data").start_app(counter).await?;
+/// let service = builder.secret("jraft.secret").data_dir("data").start_app(counter).await?;
 /// println!("{}", service.handle().propose(5).await?);
 /// service.shutdown().await?;
 /// # Ok(())
@@ -175,12 +175,13 @@ impl<H> RaftGroupService<H> {
     /// `shutdown_timeout_ms` plus 30 s. That call may still write, so do not delete or reopen the
     /// state machine's database. The shutdown completes in the background once the call returns.
     /// Until then the data directory stays locked, and the node cannot be started or destroyed.
-    /// Exiting the process is safe, and equivalent to a crash.
+    /// Exiting the process is safe, and equivalent to a crash. The same error follows once the
+    /// event loop has been blocked for 20 s.
     ///
     /// # Cancel safety
     /// If the future is dropped, the shutdown continues in the background.
     pub async fn shutdown(self) -> Result<(), Status> {
-        self.member.0.stop().await
+        self.member.0.runtime.unless_blocked(self.member.0.stop()).await?
     }
 
     /// Shuts the node down, and permanently deletes its log, Raft metadata and snapshots, and the

@@ -3,6 +3,8 @@
 //! This is the only module that selects concrete storage and transport implementations.
 
 pub(crate) mod admin;
+#[cfg(feature = "bolt")]
+pub(crate) mod app_listener;
 #[cfg(feature = "wal")]
 pub(crate) mod backup_dir;
 mod block_on;
@@ -29,6 +31,8 @@ pub(crate) use builder::VersionLimit;
 pub use engine::SharedLogEngine;
 pub use error::StartError;
 pub use group_service::RaftGroupService;
+#[cfg(feature = "tls")]
+pub use jraft_rpc::internal::{Role, Secrets};
 pub use logging::default_logger::default_logger;
 #[cfg(feature = "tracing")]
 pub use logging::tracing::tracing_logger;

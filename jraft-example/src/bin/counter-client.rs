@@ -13,7 +13,7 @@ async fn main() -> ExitCode {
     let args = ClientArgs::parse();
     let mut options = RuntimeOptions::default();
     args.protocol.apply_to(&mut options);
-    let runtime = match args.certificates.runtime_builder().options(options).build() {
+    let runtime = match args.tls.runtime_builder().options(options).build() {
         Ok(runtime) => runtime,
         Err(error) => {
             print_error(error);

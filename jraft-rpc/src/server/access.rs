@@ -21,7 +21,7 @@ use crate::io::PeerIdentity;
 pub(super) const fn required_access(class: Class) -> Option<Access> {
     match class {
         Class::PingRequest | Class::GetLeaderRequest | Class::GetPeersRequest => {
-            Some(Access::Anyone)
+            Some(Access::Authenticated)
         }
         Class::RequestVoteRequest
         | Class::AppendEntriesRequest
@@ -70,7 +70,7 @@ pub(super) const fn max_body_bytes(class: Class) -> usize {
 /// without TLS, `peer` is `None` and the client has full access.
 pub(super) fn denial_reason(peer: Option<&PeerIdentity>, access: Access) -> Option<String> {
     let identity = &peer?.identity;
-    let hint = "see `members` and `admins` in the server's TLS settings";
+    let hint = "use a credential with that role, or list this certificate in the server's settings";
     let reason =
         || format!("only {access} may send this request, but the sender is {identity}; {hint}");
     (!identity.has_access(access)).then(reason)

@@ -236,7 +236,7 @@ fn startup_errors_name_the_invalid_file() {
             (
                 [valid_pair[0].clone(), empty_file.clone()],
                 &ca_pem,
-                "own.key: no unencrypted PEM private key found",
+                "own.key: no PEM private key found",
             ),
             (valid_pair.clone(), &empty_file, "ca.pem: no PEM certificate found"),
             (valid_pair.clone(), &ca_pem[..ca_pem.len() / 2].to_owned(), "ca.pem: "),

@@ -7,6 +7,8 @@ mod guests;
 mod handshakes;
 mod plaintext;
 mod reloads;
+mod saved_files;
+mod secrets;
 
 use std::path::PathBuf;
 use std::sync::Arc;

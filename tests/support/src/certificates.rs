@@ -131,8 +131,7 @@ pub struct PemFiles {
 impl PemFiles {
     /// Passes the paths to `new`, as in `files.convert(TlsFiles::new)`.
     ///
-    /// This crate cannot name `TlsFiles`. That would enable TLS in `jraft-rpc`, and a plain
-    /// `cargo test` would compile rustls.
+    /// This crate cannot name `TlsFiles`. That would enable TLS in the tests of every layer.
     pub fn convert<T>(self, new: impl FnOnce(PathBuf, PathBuf, PathBuf) -> T) -> T {
         new(self.certificate, self.key, self.ca_certs)
     }

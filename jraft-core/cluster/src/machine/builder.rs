@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::env::BoxFuture;
-use jraft_core::internal::PROTOCOL_VERSION;
+use jraft_core::internal::{PROTOCOL_VERSION, RuntimeExt};
 use jraft_core::members::Endpoint;
 use jraft_core::status::MetricsLevel;
 use jraft_core::task::Application;
@@ -98,7 +98,8 @@ impl<P> Cluster<P> {
     /// unless that is a drain.
     pub async fn shutdown(self) -> Result<()> {
         drop(self.running);
-        match self.outcome.wait_for(|outcome| outcome).await {
+        let outcome = self.host.runtime.unless_blocked(self.outcome.wait_for(|outcome| outcome));
+        match outcome.await.map_err(Error::failed)? {
             Err(Error::Drained) => Ok(()),
             result => result,
         }
@@ -175,7 +176,8 @@ impl ClusterBuilder {
     }
 
     /// Runs the machine on `runtime`, for TLS, a logger or a status port. The machine needs it for
-    /// itself, and shuts it down at the end. By default, it creates one without TLS.
+    /// itself, and shuts it down at the end. By default, it creates one without TLS, whose port
+    /// opens only on a loopback address.
     pub fn runtime(mut self, runtime: &Runtime) -> Self {
         self.runtime = Some(runtime.clone());
         self

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use jraft_core::client::Request;
-use jraft_core::rpc::Identity;
+use jraft_core::rpc::{Access, Identity};
 
 use super::host::Host;
 use super::import;
@@ -64,7 +64,8 @@ async fn probe(
     allows_client: AllowsClient,
 ) -> Result<ProbeResponse> {
     let is_trusted = is_trusted(sender.as_deref());
-    ensure!(is_trusted || allows_client(sender.as_deref()), AccessDenied, "access is denied");
+    let may_monitor = sender.as_ref().is_none_or(|sender| sender.has_access(Access::Monitor));
+    ensure!(may_monitor || allows_client(sender.as_deref()), AccessDenied, "access is denied");
 
     let own = host.directory.version();
     let may_know_more = own.is_none() || request.known.is_some_and(|known| known.supersedes(own));

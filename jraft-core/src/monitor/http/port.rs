@@ -5,23 +5,23 @@ use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use jraft_rpc::TcpNet;
-use jraft_rpc::internal::{Acceptor, Authenticated, PendingConnections, PendingSlot};
+use jraft_rpc::internal::{Acceptor, Authenticated, PendingSlot};
 use jraft_rpc::{Accept, Accepted, Net, Stream};
 use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{Configuration, Endpoint, GroupId};
-#[cfg(feature = "tls")]
-use slog::warn;
 use slog::{Logger, info};
 use tokio::sync::{Notify, Semaphore, oneshot};
 
 use super::group::Groups;
 use super::routes::{Routes, is_probe};
+use crate::service::app_listener::incoming;
 use crate::service::{Runtime, StartError};
 
 /// An HTTP server that reports the status of a runtime's nodes.
@@ -70,13 +70,14 @@ impl Runtime {
     /// removed from their groups do not count.
     ///
     /// `address` has the form `host:port`. With port 0, the operating system chooses a free port.
-    /// The server does not authenticate clients. Start it before the groups, so that the probes
-    /// respond during a long recovery.
+    /// The server does not authenticate clients, so any but a loopback address needs
+    /// [`insecure`](crate::RuntimeBuilder::insecure). Start it before the groups, so that the
+    /// probes respond during a long recovery.
     ///
     /// # Errors
     ///
-    /// Returns a [`StartError`] if `address` is invalid or cannot be bound, or if the runtime has
-    /// shut down.
+    /// Returns a [`StartError`] if `address` is invalid, cannot be bound or would be open to
+    /// anyone, or if the runtime has shut down.
     ///
     /// # Cancel safety
     ///
@@ -92,12 +93,6 @@ impl Runtime {
     /// # }
     /// ```
     pub async fn serve_status(&self, address: &str) -> Result<StatusPort, StartError> {
-        #[cfg(feature = "tls")]
-        if self.has_tls() {
-            let text = "status port uses plain HTTP although TLS is configured; use \
-             `serve_status_with_tls` for HTTPS";
-            warn!(self.env().log, "{}", text; "address" => address);
-        }
         let has_tls = false;
         self.serve_status_on(Arc::new(TcpNet), address, has_tls).await
     }
@@ -105,8 +100,9 @@ impl Runtime {
     /// Starts the status server over HTTPS, with this runtime's certificates.
     ///
     /// Serves the same paths as [`Self::serve_status`]. Clients, including browsers and Prometheus,
-    /// must present a member or admin certificate. Kubernetes probes cannot present one, so
-    /// those three paths also answer clients without a certificate, but omit the details.
+    /// must present the certificate of a monitor, a backup job, an admin or a member. Kubernetes
+    /// probes cannot present one, so those three paths also answer clients without a certificate,
+    /// but omit the details.
     ///
     /// # Errors
     ///
@@ -145,6 +141,8 @@ impl Runtime {
                 .await
                 .map_err(|_| listen_error("the runtime has shut down".to_owned()))?
                 .map_err(|error| listen_error(error.to_string()))?;
+            let admitted = self.exposure().admit(&*listener, &env.log);
+            admitted.map_err(|error| listen_error(error.to_string()))?;
             let address = Endpoint::new(endpoint.host(), listener.port());
 
             let groups = Groups::new(self);
@@ -219,25 +217,17 @@ impl fmt::Debug for StatusPort {
 }
 
 impl Server {
-    async fn accept_loop(self: Arc<Self>, mut listener: Box<dyn Accept>, env: Env) {
-        let capacity = PendingConnections::capacity_for(listener.connection_limit());
-        let pending = PendingConnections::new(capacity);
+    async fn accept_loop(self: Arc<Self>, listener: Box<dyn Accept>, env: Env) {
+        let acceptor = listener.acceptor();
+        let mut incoming = incoming(listener, env.clone());
         loop {
-            let accepted = tokio::select! {
+            let (accepted, slot) = tokio::select! {
                 biased;
                 () = self.closed.notified() => return,
-                accepted = listener.accept() => accepted,
+                Some(connection) = incoming.next() => connection,
             };
-            let Ok(accepted) = accepted else {
-                // The process has probably run out of file descriptors, so close a pending
-                // connection to free one.
-                pending.evict();
-                env.sleep(Duration::from_millis(100)).await;
-                continue;
-            };
-            let (accepted, slot) = pending.add(accepted).await;
             let server = Arc::clone(&self);
-            let acceptor = listener.acceptor();
+            let acceptor = acceptor.clone();
             let timeout = env.sleep(REQUEST_TIMEOUT);
             env.spawn_on_loop("status request", async move {
                 tokio::select! {
@@ -267,14 +257,13 @@ impl Server {
         let Ok(Authenticated { stream, peer }) = acceptor.handshake(stream, &from).await else {
             return;
         };
-        let is_authorized =
-            peer.is_some_and(|peer| peer.identity.has_access(Access::MemberOrAdmin));
+        let is_authorized = peer.is_some_and(|peer| peer.identity.has_access(Access::Monitor));
         self.serve(stream, is_authorized, slot).await;
     }
 
     /// Serves one request.
     ///
-    /// A connection starts with a `slot` in [`PendingConnections`], and can be evicted while it
+    /// A connection starts with a `slot` among the pending ones, and can be evicted while it
     /// holds that slot. It releases the slot only after it has acquired one of `report_permits`.
     /// Every connection thus holds a slot or a permit, and both are limited. This bounds the
     /// connections of clients that never send a request or never read the response.

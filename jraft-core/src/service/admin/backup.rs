@@ -101,7 +101,7 @@ impl UserProcessor for BackupProcessor {
     }
 
     fn access(&self) -> Access {
-        Access::Admin
+        Access::Backup
     }
 
     fn max_body_bytes(&self) -> usize {

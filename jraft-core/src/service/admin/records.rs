@@ -56,7 +56,7 @@ impl UserProcessor for RecordsProcessor {
     }
 
     fn access(&self) -> Access {
-        Access::MemberOrAdmin
+        Access::Monitor
     }
 
     fn max_body_bytes(&self) -> usize {

@@ -55,6 +55,31 @@ pub struct ProcessReport {
     pub certificate_valid_for: Option<Duration>,
     /// The age of its oldest incomplete disk write.
     pub disk_stall: Duration,
+    /// Whom it lets in from other hosts without a role. 00c3e06d does not send this.
+    #[serde(default)]
+    pub openness: Option<Openness>,
+}
+
+/// A choice by which a port that other hosts can reach admits more than the listed roles.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Openness {
+    /// The port has no TLS.
+    Insecure,
+    /// The port also accepts plaintext.
+    AcceptsPlaintext,
+    /// Every certificate of the CA is that of a member.
+    TrustsEveryCertificate,
+}
+
+impl Openness {
+    /// Describes the choice and its consequence, for the status and the log.
+    pub const fn description(self) -> &'static str {
+        match self {
+            Self::Insecure => "runs with `insecure`, so a port without TLS is open to anyone",
+            Self::AcceptsPlaintext => "still accepts plaintext, so anyone has full access",
+            Self::TrustsEveryCertificate => "gives every certificate of its CA full access",
+        }
+    }
 }
 
 pub(in crate::service) type ReadProcess = Arc<dyn Fn() -> ProcessReport + Send + Sync>;
@@ -159,7 +184,7 @@ impl UserProcessor for PortNodes {
     }
 
     fn access(&self) -> Access {
-        Access::MemberOrAdmin
+        Access::Monitor
     }
 
     fn max_body_bytes(&self) -> usize {

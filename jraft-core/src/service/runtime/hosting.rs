@@ -44,7 +44,7 @@ impl Runtime {
     ///
     /// # Errors
     /// Returns [`StartError::Parse`] if `address` is invalid, and [`StartError::Listen`] if it
-    /// cannot be bound.
+    /// cannot be bound, or would be [open to anyone](RuntimeBuilder::insecure).
     ///
     /// # Cancel safety
     /// If the future is dropped, the port may still open.
@@ -52,7 +52,7 @@ impl Runtime {
     /// # Examples
     /// ```no_run
     /// # async fn example() -> Result<(), jraft_core::StartError> {
-    /// let runtime = jraft_core::Runtime::new()?;
+    /// let runtime = jraft_core::Runtime::builder().secret("jraft.secret").build()?;
     /// runtime.listen("0.0.0.0:8081").await?;
     /// # Ok(())
     /// # }
@@ -212,13 +212,14 @@ impl Runtime {
     ///
     /// # Errors
     /// Returns `ETIMEDOUT` with the nodes that may still write: those that are blocked in their
-    /// state machine or storage, and those that are being opened or destroyed concurrently.
+    /// state machine or storage, and those that are being opened or destroyed concurrently. Also
+    /// fails with that code once an event loop has been blocked for 20 s.
     ///
     /// # Cancel safety
     /// If the future is dropped, the nodes that have begun to stop still stop. Call it again to
     /// complete the shutdown.
     pub async fn shutdown(&self) -> Result<(), Status> {
-        self.shutdown_boxed().await
+        self.unless_blocked(self.shutdown_boxed()).await?
     }
 
     #[inline(never)]

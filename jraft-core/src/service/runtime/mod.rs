@@ -11,16 +11,16 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::identity::Identity;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::metrics::HistogramSnapshot;
 use jraft_spi::rpc::{RaftClientService, RaftRpcFactory, RpcError, UserMessage};
 use jraft_spi::stats::PortStats;
-use jraft_spi::{Endpoint, GroupId, RuntimeOptions};
+use jraft_spi::{Endpoint, GroupId, RuntimeOptions, Status};
 
 use super::admin::balance::spawn_rebalancer;
 use super::error::StartError;
@@ -29,7 +29,7 @@ use super::logging::details::Details;
 use super::logging::logger::{LogThread, catch_logger_panics};
 use super::logging::repeats::Repeats;
 use super::runtime::listeners::Listeners;
-use super::runtime::loop_watchdog::start_loop_watchdog;
+use super::runtime::loop_watchdog::LoopWatchdog;
 use super::runtime::members::Members;
 use super::runtime::net::{NetSettings, SharedNet, Transport};
 use super::runtime::os_env::LoopThread;
@@ -88,8 +88,7 @@ const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Loop {
     pub(super) env: Env,
     pub(super) shared: Arc<EventLoop>,
-    /// The loop's thread, and a sender that stops its watchdog when dropped.
-    _thread: Option<(LoopThread, Sender<()>)>,
+    thread: Option<(LoopThread, LoopWatchdog)>,
 }
 
 /// An event loop stall of at least this duration is logged.
@@ -226,6 +225,17 @@ impl RuntimeBuilder {
         self
     }
 
+    /// Lets ports without TLS listen on other than loopback addresses. By default, they fail to
+    /// open there.
+    ///
+    /// **Anyone who can reach such a port can read and change all data.** Choose this only on a
+    /// trusted network, for example with SOFAJRaft members that have no TLS, or with gRPC.
+    /// `jraft-admin status` shows the choice.
+    pub const fn insecure(mut self) -> Self {
+        self.net.is_insecure = true;
+        self
+    }
+
     /// Connects all nodes and clients to `network`, without sockets or serialization.
     pub fn in_memory(mut self, network: &Network) -> Self {
         self.net.transport = Some(Transport::Memory(network.clone()));
@@ -296,7 +306,7 @@ impl RuntimeBuilder {
 
 impl Loop {
     fn new(env: Env, limits: &Arc<ProcessLimits>) -> Self {
-        Self { shared: EventLoop::new(env.clone(), Arc::clone(limits)), env, _thread: None }
+        Self { shared: EventLoop::new(env.clone(), Arc::clone(limits)), env, thread: None }
     }
 
     /// Starts an event loop on its own thread.
@@ -306,10 +316,9 @@ impl Loop {
         limits: &Arc<ProcessLimits>,
     ) -> std::io::Result<Self> {
         let thread = LoopThread::start(number, log)?;
-        let (stop_sender, stop_signal) = channel();
-        start_loop_watchdog(thread.env.clone(), LOOP_STALL_THRESHOLD, stop_signal)?;
+        let watchdog = LoopWatchdog::start(thread.env.clone(), LOOP_STALL_THRESHOLD)?;
         let event_loop = Self::new(thread.env.clone(), limits);
-        Ok(Self { _thread: Some((thread, stop_sender)), ..event_loop })
+        Ok(Self { thread: Some((thread, watchdog)), ..event_loop })
     }
 }
 
@@ -355,6 +364,27 @@ impl Runtime {
     /// Returns the identity that other processes see in this one's certificate, if it uses TLS.
     pub(crate) fn own_identity(&self) -> Option<Arc<Identity>> {
         self.inner.net.own_identity()
+    }
+
+    #[cfg(feature = "bolt")]
+    pub(crate) fn exposure(&self) -> &exposure::Exposure {
+        &self.inner.net.exposure
+    }
+
+    /// Runs `work`, but fails with `ETIMEDOUT` once an event loop has been blocked for 20 s. No
+    /// timer of that loop could end the wait.
+    pub(crate) async fn unless_blocked<T>(
+        &self,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Status> {
+        let watchdogs = self.inner.loops.iter().filter_map(|event_loop| event_loop.thread.as_ref());
+        let mut blocked: FuturesUnordered<_> =
+            watchdogs.map(|(_, watchdog)| watchdog.blocked()).collect();
+        tokio::select! {
+            biased;
+            output = work => Ok(output),
+            Some(error) = blocked.next() => Err(error),
+        }
     }
 
     /// Returns the environment of each event loop.
@@ -493,6 +523,8 @@ pub(super) mod database_disk;
 pub(super) mod databases;
 #[cfg(feature = "wal")]
 pub(super) mod directories;
+#[cfg(feature = "bolt")]
+mod exposure;
 mod hosting;
 pub(crate) mod listeners;
 pub(crate) mod loop_watchdog;

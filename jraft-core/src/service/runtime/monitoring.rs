@@ -92,6 +92,7 @@ impl Runtime {
         ProcessReport {
             is_machine,
             certificate_valid_for: self.inner.net.certificate_expiry().map(valid_for),
+            openness: self.inner.net.openness(),
             disk_stall: stalls.max().unwrap_or_default(),
         }
     }

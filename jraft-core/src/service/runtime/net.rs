@@ -12,8 +12,11 @@ use jraft_spi::identity::Identity;
 use jraft_spi::rpc::{RaftClientService, RaftRpcFactory};
 use jraft_spi::{Endpoint, OptionError, RpcProtocol, RuntimeOptions};
 
+#[cfg(feature = "bolt")]
+use super::exposure::Exposure;
 use crate::memory::Network;
 use crate::node::EventLoop;
+use crate::service::admin::reports::Openness;
 use crate::service::error::StartError;
 use crate::sync::Mutex;
 
@@ -34,6 +37,7 @@ pub(in crate::service) struct NetSettings {
     pub(in crate::service) transport: Option<Transport>,
     #[cfg(feature = "tls")]
     pub(in crate::service) tls: Option<jraft_rpc::TlsFiles>,
+    pub(in crate::service) is_insecure: bool,
 }
 
 impl NetSettings {
@@ -63,8 +67,8 @@ impl NetSettings {
         options: &RuntimeOptions,
     ) -> Result<SharedNet, StartError> {
         self.check_protocol(options.rpc_protocol)?;
-        // This is unused without the features `tls` and `bolt`.
-        let _ = &loops;
+        // These are unused without the features `tls` and `bolt`.
+        let _ = (&loops, self.is_insecure);
         #[cfg(feature = "bolt")]
         let transport = self.transport.unwrap_or_else(|| Transport::Streams(Arc::new(TcpNet)));
         #[cfg(not(feature = "bolt"))]
@@ -87,6 +91,13 @@ impl NetSettings {
             options: options.clone(),
             #[cfg(feature = "bolt")]
             loops,
+            #[cfg(feature = "bolt")]
+            exposure: Arc::new(Exposure {
+                is_insecure: self.is_insecure,
+                #[cfg(feature = "tls")]
+                tls: tls.clone(),
+                ..Exposure::default()
+            }),
             #[cfg(feature = "tls")]
             tls,
             #[cfg(feature = "tls")]
@@ -107,6 +118,8 @@ pub(in crate::service) struct SharedNet {
     options: RuntimeOptions,
     #[cfg(feature = "bolt")]
     loops: Vec<Env>,
+    #[cfg(feature = "bolt")]
+    pub(super) exposure: Arc<Exposure>,
     #[cfg(feature = "tls")]
     pub(in crate::service) tls: Option<jraft_rpc::internal::TlsNet>,
     /// The hosts for which the TLS settings were checked, so that many groups warn only once.
@@ -145,12 +158,31 @@ impl SharedNet {
                     net,
                     self.options.clone(),
                 );
+                let (exposure, log) = (Arc::clone(&self.exposure), env.log.clone());
+                let bolt = bolt.with_port_check(Arc::new(move |port| exposure.admit(port, &log)));
                 let bolt = bolt.with_observed_addrs(&self.observed_addrs);
                 Arc::new(bolt.with_member_names(&self.member_names).with_loops(&self.loops))
             }
             Transport::Memory(network) => network.factory(env),
             Transport::Factory(factory) => Arc::clone(factory),
         }
+    }
+
+    /// Returns the network for the application's own server: TCP, with the TLS of this runtime.
+    #[cfg(feature = "bolt")]
+    pub(in crate::service) fn for_application(&self) -> Arc<dyn Net> {
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &self.tls {
+            return Arc::new(tls.for_ports(jraft_rpc::internal::PortKind::Application));
+        }
+        Arc::new(TcpNet)
+    }
+
+    pub(super) fn openness(&self) -> Option<Openness> {
+        #[cfg(feature = "bolt")]
+        return self.exposure.openness();
+        #[cfg(not(feature = "bolt"))]
+        None
     }
 
     pub(super) fn own_identity(&self) -> Option<Arc<Identity>> {
@@ -200,7 +232,7 @@ impl SharedNet {
         if !self.member_hosts.lock().insert(host.to_owned()) {
             return;
         }
-        if self.tls.as_ref().is_some_and(|tls| !tls.lists_members()) {
+        if self.tls.as_ref().is_some_and(|tls| !tls.has_chosen_members()) {
             slog::warn!(
                 log,
                 "no member names are set (`TlsFiles::members` or `--member`): any client with a \

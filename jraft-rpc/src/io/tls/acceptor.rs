@@ -16,6 +16,7 @@ use super::describe::describe_error;
 use super::files::PlaintextPolicy;
 use super::limiter::HandshakeLimiter;
 use super::names::{CertifiedHosts, identify};
+use super::net::PortKind;
 use super::revocable::PeerCredentials;
 use super::shared::{ActiveConfig, Shared};
 use super::trust::Side;
@@ -25,8 +26,7 @@ use crate::io::{Acceptor, Authenticated, HostCheck, PeerIdentity, Stream};
 /// Authenticates the connections of one port.
 pub(super) struct TlsAcceptor {
     shared: Arc<Shared>,
-    /// Whether clients may connect without a certificate.
-    allows_anonymous: bool,
+    kind: PortKind,
     limiter: HandshakeLimiter,
     successful_handshakes: Counter,
     failed_handshakes: Counter,
@@ -34,11 +34,11 @@ pub(super) struct TlsAcceptor {
 }
 
 impl TlsAcceptor {
-    pub(super) fn new(shared: Arc<Shared>, allows_anonymous: bool) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, kind: PortKind) -> Self {
         Self {
             limiter: HandshakeLimiter::new(shared.env.clone()),
             shared,
-            allows_anonymous,
+            kind,
             successful_handshakes: Counter::default(),
             failed_handshakes: Counter::default(),
             plaintext_connections: Counter::default(),
@@ -55,12 +55,14 @@ impl TlsAcceptor {
         let len = stream.read(&mut first_bytes).await?;
         let first_bytes = &first_bytes[..len];
         let active_config = self.shared.active_config();
+        let is_own_protocol =
+            self.kind == PortKind::Application || matches!(first_bytes, [BOLT_V1 | BOLT_V2, ..]);
         match first_bytes {
             [] => Err(io::ErrorKind::UnexpectedEof.into()),
             [TLS_HANDSHAKE, ..] => {
                 self.authenticate(stream, first_bytes, client_addr, &active_config).await
             }
-            [BOLT_V1 | BOLT_V2, ..] if active_config.files.plain == PlaintextPolicy::Accept => {
+            _ if is_own_protocol && active_config.files.plain == PlaintextPolicy::Accept => {
                 self.plaintext_connections.add(1);
                 let (rest, write_half) = tokio::io::split(stream);
                 let reader = io::Cursor::new(first_bytes.to_vec()).chain(rest);
@@ -91,7 +93,7 @@ impl TlsAcceptor {
         active_config: &Arc<ActiveConfig>,
     ) -> io::Result<Authenticated> {
         let configs = &active_config.configs;
-        let config = if self.allows_anonymous {
+        let config = if self.kind == PortKind::Status {
             &configs.optional_client_auth_server
         } else {
             &configs.server
@@ -101,7 +103,7 @@ impl TlsAcceptor {
         let (_, session) = stream.get_ref();
         let certificates = session.peer_certificates().unwrap_or_default().to_vec();
         let Some(leaf) = certificates.first().cloned() else {
-            if !self.allows_anonymous {
+            if self.kind != PortKind::Status {
                 return Err(io::Error::other("peer presented no certificate"));
             }
             self.successful_handshakes.add(1);
@@ -170,11 +172,17 @@ impl Acceptor for TlsAcceptor {
         };
         let members = join_or_default(&files.members, "every certificate signed by a trusted CA");
         let admins = join_or_default(&files.admins, "every member");
+        let monitors = join_or_default(&files.monitors, "none");
+        let backup_jobs = join_or_default(&files.backup_jobs, "none");
         let plain = match files.plain {
             PlaintextPolicy::Reject => "",
             PlaintextPolicy::Accept => "; PLAINTEXT CONNECTIONS HAVE FULL ACCESS",
         };
-        format!("TLS ({}); members: {members}; admins: {admins}{plain}", configs.provider_name)
+        format!(
+            "TLS ({}); members: {members}; admins: {admins}; monitors: {monitors}; backup jobs: \
+             {backup_jobs}{plain}",
+            configs.provider_name
+        )
     }
 
     fn handshake<'a>(

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use jraft_spi::env::{Clock, Env};
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::crypto::CryptoProvider;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::server::NoServerSessionStorage;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
@@ -15,8 +14,9 @@ use tokio_rustls::rustls::{ClientConfig, Error, InconsistentKeys, ServerConfig};
 
 use super::files::{TlsError, TlsFiles};
 use super::names::{CertifiedHosts, identify};
-use super::pem::PemFiles;
+use super::pem::{PemFiles, parse_certificates, parse_private_key};
 use super::provider::provider;
+use super::secret::Secrets;
 use super::trust::{Side, TrustStore, unix_time};
 
 /// The rustls configurations for one version of the certificate files.
@@ -37,8 +37,18 @@ pub(super) struct TlsConfigs {
 }
 
 impl TlsConfigs {
+    pub(super) fn new(files: &TlsFiles, text: &PemFiles, env: &Env) -> Result<Self, TlsError> {
+        if !files.is_secret {
+            return Self::from_pem(files, text, env);
+        }
+        let secrets = Secrets::parse(&text.key, &files.key)?;
+        let own = secrets.member_certificate(&files.host_names)?;
+        let ca_certs = secrets.trusted_certificates();
+        Self::from_pem(files, &PemFiles { certificate: own.clone(), key: own, ca_certs }, env)
+    }
+
     /// Parses the files, and checks that the certificate, key and CAs are consistent.
-    pub(super) fn new(files: &TlsFiles, pem: &PemFiles, env: &Env) -> Result<Self, TlsError> {
+    fn from_pem(files: &TlsFiles, pem: &PemFiles, env: &Env) -> Result<Self, TlsError> {
         let (provider, provider_name) = provider()?;
         let provider = Arc::new(provider);
         let chain = parse_certificates(&pem.certificate)
@@ -100,22 +110,6 @@ impl TlsConfigs {
         problems.into_iter().flatten().collect()
     }
 }
-
-fn parse_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let certificates = certificates.map_err(|error| error.to_string())?;
-    if certificates.is_empty() {
-        return Err(format!("no PEM certificate found; {PKCS12_HINT}"));
-    }
-    Ok(certificates)
-}
-
-fn parse_private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    PrivateKeyDer::from_pem_slice(pem)
-        .map_err(|_| format!("no unencrypted PEM private key found; {PKCS12_HINT}"))
-}
-
-const PKCS12_HINT: &str = "to convert PKCS#12, run `openssl pkcs12 -in FILE -nodes`";
 
 /// Converts an error from building a configuration, which is where rustls checks the private key.
 fn key_error(files: &TlsFiles, error: Error) -> TlsError {

@@ -70,7 +70,9 @@ pub(super) fn describe_certificate_error(error: &CertificateError) -> String {
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             "is not valid yet; check the system clocks".to_owned()
         }
-        CertificateError::UnknownIssuer => "is not signed by a trusted CA".to_owned(),
+        CertificateError::UnknownIssuer => {
+            "is not signed by a trusted CA, or is from another secret".to_owned()
+        }
         CertificateError::BadSignature => {
             "is signed by a different CA with the same name as a trusted CA".to_owned()
         }
@@ -100,7 +102,9 @@ pub(super) fn describe_certificate_error(error: &CertificateError) -> String {
 /// Describes an alert that the peer sent.
 fn describe_alert(alert: AlertDescription) -> String {
     let reason = match alert {
-        AlertDescription::UnknownCA => "it does not trust the CA of our certificate",
+        AlertDescription::UnknownCA => {
+            "it does not trust the CA of our certificate, or has another secret"
+        }
         AlertDescription::DecryptError => {
             "it trusts a different CA with the same name as our certificate's CA"
         }

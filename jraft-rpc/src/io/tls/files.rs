@@ -3,15 +3,19 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use super::secret::{ADMIN_NAME, BACKUP_NAME, MEMBER_NAME, MONITOR_NAME};
+
 /// The TLS configuration of a process: its certificate, its trusted CAs, and the roles of peers.
 ///
-/// All files are in PEM format. They are checked for changes every 10 seconds, so rotating a
-/// certificate needs no restart.
+/// All three come from a [secret](Self::secret), from a [credential](Self::credential), or from
+/// [your own CA](Self::new). The files are checked for changes every 10 seconds, so a rotation
+/// needs no restart. They may be in UTF-8, or have a byte order mark.
 ///
 /// ```
 /// use jraft_rpc::TlsFiles;
 ///
-/// let tls = TlsFiles::new("node.pem", "node.key", "ca.pem")
+/// let with_secret = TlsFiles::secret("jraft.secret");
+/// let with_own_ca = TlsFiles::new("node.pem", "node.key", "ca.pem")
 ///     .members(["spiffe://prod/orders/*"])
 ///     .admins(["ops.example.com"]);
 /// ```
@@ -21,8 +25,14 @@ pub struct TlsFiles {
     pub(super) certificate: PathBuf,
     pub(super) key: PathBuf,
     pub(super) ca_certs: PathBuf,
+    /// Whether all three paths are that of a secret, from which their contents are derived.
+    pub(super) is_secret: bool,
+    pub(super) host_names: Vec<String>,
     pub(super) members: Vec<String>,
+    pub(super) trusts_every_certificate: bool,
     pub(super) admins: Vec<String>,
+    pub(super) monitors: Vec<String>,
+    pub(super) backup_jobs: Vec<String>,
     pub(super) server_name: Option<String>,
     pub(super) plain: PlaintextPolicy,
     pub(super) connect_plain: bool,
@@ -40,7 +50,29 @@ pub enum PlaintextPolicy {
 }
 
 impl TlsFiles {
-    /// Creates a configuration from three paths. The files are not read yet.
+    /// Creates the configuration of a member from the file of `jraft-admin new-secret`. The file is
+    /// not read yet.
+    ///
+    /// All members have the same secret, and whoever has it has all roles. Others get a
+    /// [credential](Self::credential). During a rotation, the file has several lines: each is
+    /// trusted, and the first one signs the certificate of this process.
+    pub fn secret(path: impl Into<PathBuf>) -> Self {
+        Self { is_secret: true, ..Self::credential(path) }
+    }
+
+    /// Creates the configuration of a client from the file of `jraft-admin new-credential`. The
+    /// file is not read yet.
+    pub fn credential(path: impl Into<PathBuf>) -> Self {
+        let path = path.into();
+        Self::new(&path, &path, &path)
+            .server_name(MEMBER_NAME)
+            .members([MEMBER_NAME])
+            .admins([MEMBER_NAME, ADMIN_NAME])
+            .monitors([MONITOR_NAME])
+            .backup_jobs([BACKUP_NAME])
+    }
+
+    /// Creates a configuration from three PEM files of your own CA. They are not read yet.
     ///
     /// - `certificate`: the certificate of this process, followed by any intermediates.
     /// - `key`: its unencrypted private key.
@@ -55,8 +87,13 @@ impl TlsFiles {
             certificate: certificate.into(),
             key: key.into(),
             ca_certs: ca_certs.into(),
+            is_secret: false,
+            host_names: Vec::new(),
             members: Vec::new(),
+            trusts_every_certificate: false,
             admins: Vec::new(),
+            monitors: Vec::new(),
+            backup_jobs: Vec::new(),
             server_name: None,
             plain: PlaintextPolicy::Reject,
             connect_plain: false,
@@ -64,7 +101,11 @@ impl TlsFiles {
         }
     }
 
-    /// Sets which certificates count as members. Default: every certificate signed by a trusted CA.
+    /// Sets which certificates count as members.
+    ///
+    /// A process that listens on other than loopback addresses needs this list, or
+    /// [`trust_every_certificate`](Self::trust_every_certificate). Any other process without the
+    /// list takes every certificate of a trusted CA for that of a member.
     ///
     /// Each entry is a subject alternative name: a DNS name, an IP address or a URI. A URI that
     /// ends in `*`, such as `spiffe://prod/orders/*`, matches by prefix. DNS names are compared
@@ -78,10 +119,43 @@ impl TlsFiles {
         self
     }
 
+    /// Lets a process listen on any address without a list of [`members`](Self::members).
+    ///
+    /// **Every certificate of a trusted CA can then read and change all data,** unless it is listed
+    /// as that of a monitor or a backup job. Use this only if the CA signs nothing else.
+    pub const fn trust_every_certificate(mut self) -> Self {
+        self.trusts_every_certificate = true;
+        self
+    }
+
     /// Sets which certificates may reconfigure groups, in the format of [`Self::members`]. Default:
     /// every member.
     pub fn admins<N: Into<String>>(mut self, names: impl IntoIterator<Item = N>) -> Self {
         self.admins = names.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Sets which certificates may read the status and the metrics, but no data, in the format of
+    /// [`Self::members`]. Default: none.
+    pub fn monitors<N: Into<String>>(mut self, names: impl IntoIterator<Item = N>) -> Self {
+        self.monitors = names.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Sets which certificates may take backups and read the status, but change no data, in the
+    /// format of [`Self::members`]. Default: none.
+    pub fn backup_jobs<N: Into<String>>(mut self, names: impl IntoIterator<Item = N>) -> Self {
+        self.backup_jobs = names.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Adds host names and IP addresses to the certificate that a [secret](Self::secret) yields.
+    /// Default: none.
+    ///
+    /// Only clients that verify the host of a URL need them, such as curl. The certificate always
+    /// has the name `member.jraft`, which jraft's own clients verify.
+    pub fn host_names<N: Into<String>>(mut self, names: impl IntoIterator<Item = N>) -> Self {
+        self.host_names = names.into_iter().map(Into::into).collect();
         self
     }
 
@@ -114,6 +188,12 @@ impl TlsFiles {
         self.bind_names = bind;
         self
     }
+
+    /// Returns whether these settings say which certificates are those of members.
+    #[doc(hidden)]
+    pub const fn has_chosen_members(&self) -> bool {
+        !self.members.is_empty() || self.trusts_every_certificate
+    }
 }
 
 /// An invalid TLS configuration.
@@ -139,9 +219,18 @@ pub enum TlsError {
         /// A description of the problem, such as `has expired`.
         reason: String,
     },
-    /// An entry of [`TlsFiles::members`] or [`TlsFiles::admins`] is malformed.
+    /// An entry of [`TlsFiles::members`] or of another list of names is malformed.
     #[error("{0:?} is neither a DNS name nor a URI, such as spiffe://prod/orders/*")]
     InvalidName(String),
+    /// The name for a credential is malformed or reserved.
+    #[error(
+        "{0:?} is no valid name: write it like a host name, such as `billing` or `ann.ops`, that \
+         does not end in `jraft`"
+    )]
+    InvalidCredentialName(String),
+    /// A secret was passed instead of the path of its file.
+    #[error("a secret was given in place of a path: write it to a file, and pass the file's name")]
+    SecretAsPath,
     /// [`TlsFiles::server_name`] is malformed.
     #[error("server name {0:?} is not a valid DNS name")]
     InvalidServerName(String),

@@ -1,7 +1,7 @@
 //! Mutual TLS on top of any [`Net`](super::Net).
 //!
-//! [`TlsFiles`] specifies the certificate files, and lists the certificate names of the members and
-//! the administrators. [`TlsNet`] applies that configuration, reloads the files when they change,
+//! [`TlsFiles`] specifies a secret or the certificate files, and lists the certificate names of
+//! each role. [`TlsNet`] applies that configuration, reloads the files when they change,
 //! and closes connections that are no longer authorized. Each port's handshakes may use at most a
 //! fifth of the event loop's time, so that a flood of handshakes does not delay heartbeats.
 
@@ -15,8 +15,10 @@ mod net;
 mod pem;
 mod provider;
 mod revocable;
+mod secret;
 mod shared;
 mod trust;
 
 pub use files::{PlaintextPolicy, TlsError, TlsFiles};
-pub use net::TlsNet;
+pub use net::{PortKind, TlsNet};
+pub use secret::{Role, Secrets};

@@ -9,7 +9,7 @@ use webpki::EndEntityCert;
 
 use super::files::{TlsError, TlsFiles};
 
-/// Validates one entry of the TLS settings `members` or `admins`.
+/// Validates one entry of a list of names in the TLS settings.
 fn check_name(name: &str) -> Result<(), TlsError> {
     if is_uri(name) || ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok() {
         return Ok(());
@@ -19,7 +19,8 @@ fn check_name(name: &str) -> Result<(), TlsError> {
 
 /// Validates all names in the TLS settings.
 pub(super) fn check_names(files: &TlsFiles) -> Result<(), TlsError> {
-    files.members.iter().chain(&files.admins).try_for_each(|name| check_name(name))?;
+    let lists = [&files.members, &files.admins, &files.monitors, &files.backup_jobs];
+    lists.into_iter().flatten().try_for_each(|name| check_name(name))?;
     match &files.server_name {
         Some(name) if ServerName::try_from(name.as_str()).is_err() => {
             Err(TlsError::InvalidServerName(name.clone()))
@@ -32,8 +33,8 @@ fn is_uri(name: &str) -> bool {
     name.contains("://")
 }
 
-/// Returns the names and roles of a verified certificate. The roles follow from the settings
-/// `members` and `admins` in `files`.
+/// Returns the names and roles of a verified certificate. The roles follow from the lists in
+/// `files`.
 pub(super) fn identify(certificate: &CertificateDer<'_>, files: &TlsFiles) -> Identity {
     let mut identity = Identity::default();
     // The certificate was already verified, so parsing succeeds.
@@ -41,7 +42,12 @@ pub(super) fn identify(certificate: &CertificateDer<'_>, files: &TlsFiles) -> Id
     let names = certificate.valid_uri_names().chain(certificate.valid_dns_names());
     identity.names = names.map(str::to_owned).collect();
     let is_listed = |names: &[String]| names.iter().any(|entry| matches_entry(&certificate, entry));
-    identity.is_member = files.members.is_empty() || is_listed(&files.members);
+    identity.is_monitor = is_listed(&files.monitors);
+    identity.is_backup_job = is_listed(&files.backup_jobs);
+    identity.is_member = match &files.members[..] {
+        [] => !identity.is_monitor && !identity.is_backup_job,
+        members => is_listed(members),
+    };
     identity.is_admin = match &files.admins[..] {
         [] => identity.is_member,
         admins => is_listed(admins),
@@ -64,7 +70,7 @@ pub(super) fn check_server_is_member(
     Err(format!("the server's certificate ({identity}) is not listed in `members`"))
 }
 
-/// Returns whether the certificate matches one entry of `members` or `admins`.
+/// Returns whether the certificate matches one entry of a list of names.
 ///
 /// DNS names are compared literally, apart from case. Ordinary host name verification expands
 /// wildcards, which would let a certificate for `*.example.com` act as `admin.example.com`.

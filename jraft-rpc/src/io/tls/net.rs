@@ -11,7 +11,7 @@ use tokio_rustls::TlsConnector;
 
 use super::acceptor::TlsAcceptor;
 use super::describe::{certificate_error, translate_error};
-use super::files::{TlsError, TlsFiles};
+use super::files::{PlaintextPolicy, TlsError, TlsFiles};
 use super::names::{CertifiedHosts, check_server_is_member, server_name};
 use super::revocable::PeerCredentials;
 use super::shared::Shared;
@@ -23,7 +23,18 @@ use crate::io::{Accept, Accepted, Acceptor, Net, Stream};
 pub struct TlsNet {
     net: Arc<dyn Net>,
     shared: Arc<Shared>,
-    allows_anonymous: bool,
+    kind: PortKind,
+}
+
+/// What a port serves, which decides whom it accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PortKind {
+    /// The bolt protocol. A client needs a certificate, unless plaintext is accepted.
+    Raft,
+    /// The status over HTTPS. A client without a certificate gets an identity without roles.
+    Status,
+    /// Like `Raft`, for any protocol of the application.
+    Application,
 }
 
 impl std::fmt::Debug for TlsNet {
@@ -45,21 +56,18 @@ impl TlsNet {
     /// - [`TlsError::InvalidName`] or [`TlsError::InvalidServerName`] if a name is malformed.
     /// - [`TlsError::UnsupportedCpu`] if the default cryptography provider cannot run on this CPU.
     pub fn new(env: &Env, net: Arc<dyn Net>, files: TlsFiles) -> Result<Self, TlsError> {
-        Ok(Self { net, shared: Shared::start(env, files)?, allows_anonymous: false })
+        Ok(Self { net, shared: Shared::start(env, files)?, kind: PortKind::Raft })
     }
 
-    /// Returns a clone whose ports also accept clients without a certificate.
-    ///
-    /// Such clients get the lowest access level,
-    /// [`Access::Anyone`](jraft_spi::identity::Access::Anyone).
-    pub fn allow_anonymous(&self) -> Self {
-        Self { allows_anonymous: true, ..self.clone() }
+    /// Returns a clone whose ports are of this kind.
+    pub fn for_ports(&self, kind: PortKind) -> Self {
+        Self { kind, ..self.clone() }
     }
 
     /// Replaces the configuration, for both new and open connections.
     ///
     /// An open connection is closed if the new configuration rejects the peer's certificate, or
-    /// changes whether the peer is a member or an administrator. This call blocks on file I/O.
+    /// changes its roles. This call blocks on file I/O.
     ///
     /// # Errors
     /// Returns [`TlsError::File`], [`TlsError::InvalidCertificate`], [`TlsError::InvalidName`] or
@@ -74,6 +82,16 @@ impl TlsNet {
     /// certificate from a trusted CA is treated as a group member.
     pub fn lists_members(&self) -> bool {
         !self.shared.active_config().files.members.is_empty()
+    }
+
+    /// Returns whether the settings say which certificates are those of members.
+    pub fn has_chosen_members(&self) -> bool {
+        self.shared.active_config().files.has_chosen_members()
+    }
+
+    /// Returns whether the ports also accept plaintext.
+    pub fn accepts_plaintext(&self) -> bool {
+        self.shared.active_config().files.plain == PlaintextPolicy::Accept
     }
 
     /// Returns the identity that a server with these settings sees in this process's certificate.
@@ -151,7 +169,7 @@ impl Net for TlsNet {
 
     fn listen(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
         let listen_future = self.net.listen(endpoint);
-        let acceptor = Arc::new(TlsAcceptor::new(Arc::clone(&self.shared), self.allows_anonymous));
+        let acceptor = Arc::new(TlsAcceptor::new(Arc::clone(&self.shared), self.kind));
         Box::pin(async move {
             let socket = listen_future.await?;
             Ok(Box::new(TlsAccept { socket, acceptor }) as Box<dyn Accept>)

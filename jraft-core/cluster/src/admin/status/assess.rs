@@ -353,7 +353,7 @@ fn warnings(survey: &Survey, space: &Space) -> Vec<String> {
         let mut replicas =
             placement.groups().filter_map(|(group, _)| survey.replica(group, address));
         let clock = replicas.find_map(NodeReport::clock_warning);
-        for warning in clock.into_iter().chain(survey.inventory.certificate_warning(address)) {
+        for warning in clock.into_iter().chain(survey.inventory.access_warnings(address)) {
             machines_by_warning.entry(warning).or_default().push(address);
         }
     }

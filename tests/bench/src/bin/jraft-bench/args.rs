@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use jraft_core::cli::TlsArgs;
 use jraft_core::{Configuration, GroupId, NodeOptions, PeerId};
-use jraft_example::certificates::Certificates;
 use jraft_example::protocol::ProtocolArgs;
 use jraft_example::settings::{Settings, SettingsError, parse_member, parse_members};
 
@@ -103,9 +103,12 @@ pub(crate) struct BenchArgs {
     /// both
     #[arg(long, value_name = "MS", default_value_t = 0)]
     pub(crate) progress_ms: u64,
+    /// Without TLS, listen on other than loopback addresses
+    #[arg(long)]
+    pub(crate) insecure: bool,
     /// TLS arguments.
     #[command(flatten)]
-    pub(crate) certificates: Certificates,
+    pub(crate) tls: TlsArgs,
     #[command(flatten)]
     protocol: ProtocolArgs,
     /// Exchange an application request with each member, and log the result. Java members need gRPC

@@ -54,7 +54,8 @@ fn run_mode(mode: &Mode) -> Result<ExitCode, Box<dyn Error>> {
 async fn run(args: &BenchArgs) -> Result<ExitCode, Box<dyn Error>> {
     let log = to_stderr(Level::Info);
     let signal = real_time::shutdown_signal()?;
-    let runtime = args.certificates.runtime_builder().logger(log.clone());
+    let runtime = args.tls.runtime_builder().logger(log.clone());
+    let runtime = if args.insecure { runtime.insecure() } else { runtime };
     let runtime = runtime.options(args.options()?.runtime).build()?;
     let names = group_names(&args.group, args.groups)?;
     let groups = try_join_all(names.into_iter().map(|name| start(args, name, &runtime))).await?;
