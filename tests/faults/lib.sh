@@ -185,14 +185,14 @@ start_bench() { # ARGUMENT...: starts three jraft-bench processes and waits for 
   local i
   [ "$groups" = 1 ] || abort "this scenario supports only one group"
   for i in 1 2 3; do
-    nsenter --net="/run/netns/${ns[$i]}" "$programs/jraft-bench" --self "${host[$i]}" --peers "$peers" --data "$work_dir/data$i/node" --sync true \
+    nsenter --net="/run/netns/${ns[$i]}" "$programs/jraft-bench" --self "${host[$i]}" --peers "$peers" --data "$work_dir/data$i/node" --sync true --insecure \
       --progress-ms 100 "$@" >"$work_dir/$i.out" 2>"$work_dir/$i.err" &
     pid[$i]=$!
   done
   check_within 20 "a leader is elected" has_leader || end_job_with_logs
 }
 start_server() { # MEMBER [OPTION...]: starts or restarts one counter-server
-  ip netns exec "${ns[$1]}" "$programs/counter-server" "$work_dir/data$1/node" counter "${host[$1]}" "$peers" "${options[@]}" "${@:2}" \
+  ip netns exec "${ns[$1]}" "$programs/counter-server" "$work_dir/data$1/node" counter "${host[$1]}" "$peers" --insecure "${options[@]}" "${@:2}" \
     >>"$work_dir/$1.out" 2>>"$work_dir/$1.err" &
   pid[$1]=$!
 }

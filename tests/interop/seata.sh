@@ -50,7 +50,7 @@ start() { # MEMBER: starts or restarts it; 1 and 2 are Seata servers, 3 is the R
   if [ "$1" = 3 ]; then
     # The Rust process generates no load (--seconds 0). Its long election delay keeps it from
     # campaigning, because Seata's clients need a Seata server as leader.
-    "$programs/jraft-bench" --group default --self "$address:9093" --peers "$members" --data "$work_dir/3/data" --sync true \
+    "$programs/jraft-bench" --group default --self "$address:9093" --peers "$members" --data "$work_dir/3/data" --sync true --insecure \
       --seconds 0 --warmup 3600 --set max_election_delay_ms=3600000 >>"$work_dir/3/out" 2>&1 &
   else
     java -Xmx512m -XX:-UsePerfData -Dserver.raftPort="909$1" -Dhttp.port="709$1" -Dservice.port="809$1" \

@@ -90,7 +90,7 @@ fn build(dir: &Path, changes: &[(&str, &str)]) -> [PathBuf; 2] {
         for file in files {
             let dir = Path::new(file).parent().unwrap();
             compiler.arg("-L").arg(format!("dependency={}", dir.display()));
-            if ["axum", "jraft_core", "serde", "tokio"].contains(&name) {
+            if ["axum", "clap", "jraft_core", "serde", "tokio"].contains(&name) {
                 compiler.arg("--extern").arg(format!("{name}={file}"));
             }
         }
@@ -120,6 +120,8 @@ impl Members {
         };
         let members =
             Self { processes: [spawn(0), spawn(1), spawn(2)], http_addresses, peers, dir };
+        let (is_created, output) = members.admin(&["init"]);
+        assert!(is_created, "{output}");
         (0..3).for_each(|index| members.wait_until_responsive(index));
         members
     }
@@ -160,9 +162,12 @@ fn spawn_member(
 ) -> Process {
     let mut command = Command::new(program);
     command
-        .args([&http_addresses[index], &peers[index], &peers.join(",")])
+        .args(["--http", &http_addresses[index], "--raft", &peers[index]])
+        .args(["--seeds", &peers.join(","), "--data"])
         .arg(data.join(index.to_string()));
-    Process::start(&mut command)
+    let mut process = Process::start(&mut command);
+    process.wait_for_line(|line| line.starts_with("listening on"));
+    process
 }
 
 /// Sends an HTTP request and returns the status and body, or `None` if there is no response.

@@ -85,6 +85,8 @@ impl Server {
         // Only the parent receives Ctrl-C, and it then stops the servers.
         crate::platform::use_own_process_group(&mut command);
         let mut child = command
+            // The demo runs without TLS, also in the shell of an operator.
+            .env_remove("JRAFT_SECRET_FILE")
             .arg(SERVER_SUBCOMMAND)
             .arg(&self.dir)
             .args(&self.arguments)

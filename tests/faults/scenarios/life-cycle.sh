@@ -13,7 +13,7 @@ seeds=127.0.0.1:9081,127.0.0.1:9082,127.0.0.1:9083
 options=("$@")
 start_member() { # MEMBER PORT
   ns[$1]=$client_ns host[$1]=127.0.0.1:$2
-  ip netns exec "$client_ns" "$programs/counter-server" "$work_dir/data$1/node" counter "${host[$1]}" --seeds "$seeds" "${options[@]}" \
+  ip netns exec "$client_ns" "$programs/counter-server" "$work_dir/data$1/node" counter "${host[$1]}" --seeds "$seeds" --insecure "${options[@]}" \
     >>"$work_dir/$1.out" 2>>"$work_dir/$1.err" &
   pid[$1]=$!
 }

@@ -2,6 +2,36 @@
 
 use super::*;
 
+async fn ready_made_main() -> TestResult {
+    use clap::Parser;
+    use jraft_core::cli::MemberArgs;
+
+    let member = MemberArgs::parse().start_app("counter", Counter::default()).await?;
+    member.run().await?; // until SIGTERM or Ctrl-C
+    Ok(())
+}
+
+async fn own_server(member: jraft_core::cli::Member) -> TestResult {
+    use axum::extract::ConnectInfo;
+    use jraft_core::rpc::Caller;
+
+    let greet = async |ConnectInfo(caller): ConnectInfo<Caller>| match caller.identity {
+        Some(identity) => format!("hello, {identity}"), // the name of the credential
+        None => "hello".to_owned(),
+    };
+    let routes = axum::Router::new().route("/", axum::routing::get(greet));
+    let listener = member.bind("0.0.0.0:9001").await?;
+    let server = axum::serve(listener, routes.into_make_service_with_connect_info::<Caller>());
+    let server = server.with_graceful_shutdown(member.stopping());
+    member.run_with(server).await?;
+    Ok(())
+}
+
+fn with_secret(me: &str) -> RaftGroupBuilder {
+    let builder = RaftGroupService::builder("orders", me).secret("jraft.secret");
+    builder
+}
+
 #[tokio::test]
 async fn metrics_are_available_in_process() -> TestResult {
     let runtime = Runtime::builder().in_memory(&Network::new()).build()?;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use jraft_core::env::BoxFuture;
 use jraft_core::internal::{PROTOCOL_VERSION, RuntimeExt};
 use jraft_core::members::Endpoint;
+use jraft_core::rpc::AppListener;
 use jraft_core::status::MetricsLevel;
 use jraft_core::task::Application;
 use jraft_core::{GroupId, NodeOptions, Runtime};
@@ -192,6 +193,22 @@ impl ClusterBuilder {
         self
     }
 
+    /// Opens a port for the application's own server, with the TLS identity of this machine. Set
+    /// the runtime and the options first.
+    ///
+    /// # Errors
+    /// Fails like [`Runtime::bind`], which must be called in a Tokio runtime.
+    pub async fn bind(&mut self, address: &str) -> Result<AppListener> {
+        let runtime = self.take_runtime()?;
+        Ok(self.runtime.insert(runtime).bind(address).await?)
+    }
+
+    /// Returns the runtime that was set, or else a new one.
+    fn take_runtime(&mut self) -> Result<Runtime> {
+        let builder = Runtime::builder().options(self.options.runtime.clone());
+        Ok(self.runtime.take().map_or_else(|| builder.metrics(MetricsLevel::Totals).build(), Ok)?)
+    }
+
     /// Starts the machine, and waits until it is part of a cluster.
     ///
     /// A machine without data waits for [`Admin::init`], or joins the cluster of its seeds. Any
@@ -239,11 +256,12 @@ impl ClusterBuilder {
 
     #[inline(never)]
     fn open(
-        self,
+        mut self,
         app_version: u32,
         can_prune: bool,
     ) -> BoxFuture<'static, Result<(Arc<Host>, Option<Membership>)>> {
         Box::pin(async move {
+            let runtime = self.take_runtime()?;
             let Self { name, machine, options, .. } = self;
             let me = self.me.parse::<Endpoint>()?;
             check_machine_address(&me)?;
@@ -257,10 +275,6 @@ impl ClusterBuilder {
             machine.validate()?;
             options.validate()?;
 
-            let runtime = match self.runtime {
-                Some(runtime) => runtime,
-                None => default_runtime(&options)?,
-            };
             let process_id = random_id(&runtime.env(), "process");
             let process = Process { address: me.clone(), id: process_id };
             let own = OwnMachine { cluster_name: name.clone(), process };
@@ -294,10 +308,6 @@ impl ClusterBuilder {
             Ok((host.into(), membership))
         })
     }
-}
-
-fn default_runtime(options: &NodeOptions) -> Result<Runtime> {
-    Ok(Runtime::builder().options(options.runtime.clone()).metrics(MetricsLevel::Totals).build()?)
 }
 
 /// Connects a machine to the status port and the metrics of its runtime.

@@ -121,6 +121,7 @@ impl Demo {
             .args(["--raft", &self.address(machine, Service::Raft)])
             .args(["--status", &self.address(machine, Service::Status)])
             .env_remove("JRAFT_KV_PASSWORD_FILE")
+            .env_remove("JRAFT_SECRET_FILE")
             // Ctrl-C must reach only the demo, which would otherwise restart the process.
             .process_group(0)
             .stdin(Stdio::piped())
