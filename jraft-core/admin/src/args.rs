@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::builder::FalseyValueParser;
 use clap::error::{ContextKind, ErrorKind};
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
 use jraft_core::cli::TlsArgs;
 use jraft_core::members::{Endpoint, ParseError};
 use jraft_core::option::{RpcProtocol, RuntimeOptions};
@@ -68,7 +68,9 @@ pub(crate) struct Args {
 impl Args {
     /// Parses the command line, and exits with 2 if it is invalid.
     pub(crate) fn parse_or_exit() -> Self {
-        let mut args = Self::try_parse().unwrap_or_else(|error| explain_error(error).exit());
+        let matches = Self::command().mut_args(without_overridden_variable).try_get_matches();
+        let parsed = matches.and_then(|matches| Self::from_arg_matches(&matches));
+        let mut args = parsed.unwrap_or_else(|error| explain_error(error).exit());
         if args.peers.is_none() && !args.command.is_local() {
             args.peers = peers_from_environment();
         }
@@ -363,6 +365,20 @@ fn peers_from_environment() -> Option<Configuration> {
     let invalid =
         |error| Args::command().error(ErrorKind::InvalidValue, format!("JRAFT_PEERS: {error}"));
     Some(parse_peers(&text).unwrap_or_else(|error| invalid(error).exit()))
+}
+
+/// Lets a flag for one kind of TLS identity override the environment variables of the other kinds.
+fn without_overridden_variable(arg: Arg) -> Arg {
+    const KINDS: [&[&str]; 3] =
+        [&["secret"], &["credential"], &["cert", "key", "ca", "server_name"]];
+    let is_chosen = |kind: &[&str]| {
+        let flag = format!("--{}", kind[0]);
+        std::env::args_os().any(|word| word.to_string_lossy().split('=').next() == Some(&flag))
+    };
+    let own_kind = KINDS.into_iter().find(|kind| kind.contains(&arg.get_id().as_str()));
+    let is_overridden =
+        own_kind.is_some_and(|own| !is_chosen(own)) && KINDS.into_iter().any(is_chosen);
+    if is_overridden { arg.env(None) } else { arg }
 }
 
 /// Improves the error for a mistyped command, which is taken for PEERS if those are omitted.

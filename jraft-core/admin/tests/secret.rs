@@ -77,6 +77,16 @@ fn files_are_private_and_never_replaced() {
 }
 
 #[test]
+fn flag_overrides_variable_of_another_identity() {
+    let dir = with_credentials();
+    let mut command = admin_command();
+    command.current_dir(&dir).env("JRAFT_CREDENTIAL", "admin");
+    let output =
+        process::run(command.args("new-credential c --role admin --secret=secret".split(' ')));
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
 fn each_role_runs_only_its_commands_in_a_group() {
     let (world, dir) = (World::with_tcp(), with_credentials());
     let [me] = world.addresses();

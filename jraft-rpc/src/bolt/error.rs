@@ -18,7 +18,10 @@ pub enum FrameError {
     },
     /// The server answered a plaintext connection with a TLS alert. It has not processed any
     /// request on that connection.
-    #[error("the server requires TLS, but this process has no certificate")]
+    #[error(
+        "the server requires TLS, but this process has no certificate; pass `--credential` or \
+         `--secret`"
+    )]
     TlsRequired,
     /// The peer has started an HTTP/2 connection, and so processes no bolt frame.
     #[error(
