@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "only tests call this")]
 
+pub mod apps;
 pub mod cluster;
 pub mod mutants;
 pub mod programs;

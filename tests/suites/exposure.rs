@@ -3,45 +3,19 @@
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, SystemTime};
 
-use jraft_cluster::{BoxError, Cluster, InMemory, Replica, Sharded};
-use jraft_core::client::Api;
+use jraft_cluster::Cluster;
 use jraft_core::internal::health::Inventory;
 use jraft_core::internal::{Role, Secrets};
 use jraft_core::option::{PlaintextPolicy, RpcProtocol};
 use jraft_core::rpc::{Access, Net, TcpNet, UserMessage};
-use jraft_core::{App, AppHandle, RaftError, RaftGroupBuilder, RaftGroupService};
+use jraft_core::{AppHandle, RaftError, RaftGroupBuilder, RaftGroupService};
 use jraft_core::{Runtime, StartError, TlsFiles, block_on};
 use jraft_rpc::internal::TlsNet;
 use jraft_test_support::certificates::Authority;
+use jraft_tests::apps::Nothing;
 use jraft_tests::programs::free_addresses;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-#[derive(Default, serde::Serialize, serde::Deserialize)]
-struct Nothing {}
-
-impl App for Nothing {
-    type Command = ();
-    type Reply = ();
-
-    fn apply(&mut self, (): ()) {}
-}
-
-impl Api for Nothing {
-    type Command = ();
-    type Reply = ();
-    type Query = ();
-    type Answer = ();
-}
-
-impl Sharded for Nothing {
-    type State = InMemory;
-    type Api = Self;
-
-    async fn query(_: Replica<Self>, (): ()) -> Result<(), BoxError> {
-        Ok(())
-    }
-}
 
 /// Returns a free loopback address, and the wildcard address with its port.
 fn addresses() -> (String, String) {
@@ -81,7 +55,8 @@ async fn no_kind_of_port_opens_to_other_hosts_by_default() {
     let dir = tempfile::tempdir().unwrap();
     let (me, wildcard) = addresses();
     let runtime = Runtime::new().unwrap();
-    let grpc = on_all_interfaces().configure(|it| it.runtime.rpc_protocol = RpcProtocol::Grpc);
+    let grpc =
+        on_all_interfaces().configure(|options| options.runtime.rpc_protocol = RpcProtocol::Grpc);
     let machine = Cluster::builder("c", &me).listen(&wildcard).data_dir(dir.path());
 
     assert_refused(on_all_interfaces().start_app(Nothing {}).await, "jraft-admin new-secret");
@@ -147,7 +122,7 @@ async fn port_of_application_names_its_clients_and_refuses_lesser_roles() {
     let greet = async {
         loop {
             let (mut stream, caller) = listener.accept().await;
-            let name = caller.identity.map_or_else(|| "plain".to_owned(), |it| it.to_string());
+            let name = caller.identity.map_or_else(|| "plain".to_owned(), |peer| peer.to_string());
             stream.write_all(name.as_bytes()).await.unwrap();
             stream.shutdown().await.unwrap();
         }

@@ -5,46 +5,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use jraft_cluster::admin::{Admin, InitOptions, RestoreOptions};
-use jraft_cluster::{
-    BoxError, Cluster, ClusterBuilder, ClusterClient, Error, InMemory, Replica, Sharded,
-};
-use jraft_core::client::Api;
+use jraft_cluster::{Cluster, ClusterBuilder, ClusterClient, Error};
 use jraft_core::members::ParseError;
 use jraft_core::rpc::RpcError;
 use jraft_core::storage::StorageError;
-use jraft_core::{App, Rejection, Runtime, TlsFiles};
+use jraft_core::{Rejection, Runtime, TlsFiles};
 use jraft_test_support::certificates::Authority;
+use jraft_tests::apps::Nothing;
 use jraft_tests::world::World;
 use tempfile::TempDir;
 
 const FIRST: &str = "127.0.0.1:8081";
 const SECOND: &str = "127.0.0.1:8082";
-
-#[derive(Default, serde::Serialize, serde::Deserialize)]
-struct Nothing {}
-
-impl App for Nothing {
-    type Command = ();
-    type Reply = ();
-
-    fn apply(&mut self, (): ()) {}
-}
-
-impl Api for Nothing {
-    type Command = ();
-    type Reply = ();
-    type Query = ();
-    type Answer = ();
-}
-
-impl Sharded for Nothing {
-    type State = InMemory;
-    type Api = Self;
-
-    async fn query(_replica: Replica<Self>, (): ()) -> Result<(), BoxError> {
-        Ok(())
-    }
-}
 
 /// Asserts that a result is the named variant of `Error`, and returns the error.
 macro_rules! expect_error {

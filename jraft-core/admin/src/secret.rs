@@ -25,7 +25,7 @@ Generate the secret with which members authenticate each other. Needs no PEERS
   jraft-admin new-secret jraft.secret
 
 Copy the file to each member, and start those with `--secret FILE`. They then use mutual TLS.
-Whoever has the file has all roles, so give everyone else a credential: see `new-credential`.
+The file grants all roles, so give everyone else a credential: see `new-credential`.
 
 Only its owner can read the file. docs/tasks/tls.md describes how to rotate a secret.";
 

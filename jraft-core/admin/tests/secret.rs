@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use jraft_cluster::{BoxError, Cluster, InMemory, Replica, Sharded};
-use jraft_core::client::Api;
-use jraft_core::{App, RaftGroupService, block_on};
+use jraft_cluster::Cluster;
+use jraft_core::{RaftGroupService, block_on};
 use jraft_test_support::process;
+use jraft_tests::apps::Nothing;
 use jraft_tests::world::World;
 
 use crate::admin_command;
@@ -105,32 +105,6 @@ fn each_role_runs_only_its_commands_in_a_group() {
     ];
     check_roles(dir.path(), &me, &commands);
     block_on(member.shutdown()).unwrap();
-}
-
-#[derive(Default, serde::Serialize, serde::Deserialize)]
-struct Nothing {}
-
-impl App for Nothing {
-    type Command = ();
-    type Reply = ();
-
-    fn apply(&mut self, (): ()) {}
-}
-
-impl Api for Nothing {
-    type Command = ();
-    type Reply = ();
-    type Query = ();
-    type Answer = ();
-}
-
-impl Sharded for Nothing {
-    type State = InMemory;
-    type Api = Self;
-
-    async fn query(_: Replica<Self>, (): ()) -> Result<(), BoxError> {
-        Ok(())
-    }
 }
 
 #[test]

@@ -42,7 +42,7 @@ fn only_holders_of_the_secret_and_of_its_credentials_connect() {
         for files in [TlsFiles::secret(&own), fixture.credential(&own, "billing")] {
             ping(&fixture.client(files), &server.endpoint).await.unwrap();
         }
-        for files in [TlsFiles::secret(&other), fixture.credential(&other, "stranger")] {
+        for files in [TlsFiles::secret(&other), fixture.credential(&other, "outsider")] {
             let error = ping(&fixture.client(files), &server.endpoint).await.unwrap_err();
             assert!(error.contains("another secret"), "{error}");
         }

@@ -36,7 +36,7 @@ impl LoopWatchdog {
         Ok(Self { _stop: stop, threshold, stall_time })
     }
 
-    /// Waits until the loop is blocked, and returns the error for whoever waits for that loop.
+    /// Waits until the loop is blocked, and returns the error for a call that depends on it.
     pub(super) async fn blocked(&self) -> Status {
         let limit = self.threshold * BLOCKED_FACTOR;
         let mut stall_time = self.stall_time.clone();

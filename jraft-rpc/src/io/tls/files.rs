@@ -53,7 +53,7 @@ impl TlsFiles {
     /// Creates the configuration of a member from the file of `jraft-admin new-secret`. The file is
     /// not read yet.
     ///
-    /// All members have the same secret, and whoever has it has all roles. Others get a
+    /// All members have the same secret, which grants all roles. Others get a
     /// [credential](Self::credential). During a rotation, the file has several lines: each is
     /// trusted, and the first one signs the certificate of this process.
     pub fn secret(path: impl Into<PathBuf>) -> Self {

@@ -68,7 +68,8 @@ struct Authority {
 
 /// Returns whether `text` has something that looks like a secret.
 pub(super) fn is_in(text: &str) -> bool {
-    let is_random = |part: &str| part.len() == 64 && part.bytes().all(|it| it.is_ascii_hexdigit());
+    let is_random =
+        |part: &str| part.len() == 64 && part.bytes().all(|byte| byte.is_ascii_hexdigit());
     text.contains(PREFIX) && text.split('.').any(is_random)
 }
 
@@ -102,7 +103,7 @@ impl Secrets {
         let mut authorities = Vec::new();
         for (number, line) in (1_usize..).zip(text.lines()) {
             // Files that were concatenated have several byte order marks.
-            let line = line.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
+            let line = line.trim_matches(|edge: char| edge.is_whitespace() || edge == '\u{feff}');
             if !line.is_empty() && !line.starts_with('#') {
                 let invalid = |reason| TlsError::file(path, format!("line {number} {reason}"));
                 authorities.push(crypto.authority(line).map_err(invalid)?);
