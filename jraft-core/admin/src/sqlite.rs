@@ -104,8 +104,9 @@ later ones. If migration 1 creates the schema that the file has, the version is 
 
 The file is rejected if it is corrupt, violates a foreign key, or uses the row ID
 9223372036854775807. Its virtual tables must be of FTS5 or R*Tree, and no name may start with
-`jraft_`. If the application has its own SQL functions, call `jraft_db::sqlite::file_to_backup`
-from Rust instead.";
+`jraft_`. It is also rejected if writes to a table would fail afterwards, for example because a
+foreign key names a dropped table, or because a default uses the local time zone. If the application
+has its own SQL functions, call `jraft_db::sqlite::file_to_backup` from Rust instead.";
 
 const BACKUP_TO_SQLITE: &str = "\
 Convert the backup of a group or of one shard to an ordinary SQLite file

@@ -14,6 +14,7 @@ use jraft_core::{RaftGroupBuilder, RaftGroupService, Rejection, StoredApp, block
 use jraft_db::sqlite::rusqlite::functions::FunctionFlags;
 use jraft_db::sqlite::{Sqlite, Transaction, rusqlite};
 use jraft_test_support::files::member_dir;
+use jraft_test_support::logs::Messages;
 use tempfile::TempDir;
 
 use crate::groups::{Service, runtime};
@@ -177,6 +178,11 @@ fn script_takes_effect_on_all_members_or_on_none() {
         ("DELETE FROM prices; INSERT INTO prices VALUES(1, NULL)", "statement 2, `INSERT"),
         ("SELECT 1;\nDELETE FROM prices \0 WHERE false", "line 2 has a zero byte"),
         ("DELETE FROM prices; ROLLBACK", "undoes the whole script"),
+        ("SELECT 1; BEGIN; DELETE FROM prices;", "statement 2 begins a transaction that has no"),
+        ("SELECT '\u{a0}' /* \u{a0} */; CREATE TABLE u(a\u{a0}INT)", "INT)`: it has U+00A0"),
+        ("SELECT 1 \u{2018}a\u{2019}", "U+2018"),
+        ("BEGIN; DELETE FROM prices; /* COMMIT;", "has no COMMIT"),
+        ("BEGIN; DELETE FROM prices; BEGIN; SELECT 1; COMMIT", "statement 1 begins"),
         ("DELETE FROM prices; ATTACH ':memory:' AS other", "ATTACH"),
         ("DELETE FROM prices RETURNING zeroblob(20000)", "the result exceeds 63 KiB"),
     ] {
@@ -190,6 +196,93 @@ fn script_takes_effect_on_all_members_or_on_none() {
     assert!(
         group.health().members.iter().all(|member| member.database_engine == Some(engine.clone()))
     );
+}
+
+/// The output of `.dump` in SQLite 3.53. Rows precede their parents.
+const DUMP: &str = "
+    PRAGMA foreign_keys=OFF;
+    BEGIN TRANSACTION;
+    CREATE TABLE line(id INTEGER PRIMARY KEY, invoice REFERENCES invoice ON DELETE CASCADE);
+    INSERT INTO line VALUES(1,7);
+    CREATE TABLE invoice(id INTEGER PRIMARY KEY AUTOINCREMENT, next REFERENCES invoice);
+    INSERT INTO invoice VALUES(7,8);
+    INSERT INTO invoice VALUES(8,NULL);
+    ANALYZE sqlite_schema;
+    INSERT INTO sqlite_stat1 VALUES('line','by_invoice','1 1');
+    ANALYZE sqlite_schema;
+    INSERT INTO sqlite_stat4 VALUES('line','by_invoice','1 1','0 0','0 0',x'03010907');
+    PRAGMA writable_schema=ON;
+    CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq);
+    DELETE FROM sqlite_sequence;
+    INSERT INTO sqlite_sequence VALUES('invoice',20);
+    CREATE INDEX by_invoice ON line(invoice);
+    PRAGMA writable_schema=OFF;
+    COMMIT;";
+
+#[test]
+fn dump_of_sqlite3_loads_and_foreign_keys_are_enforced_again() {
+    let group = Group::new();
+    let assert_enforced = || {
+        let error = group.write("INSERT INTO line VALUES(2, 99)").unwrap_err();
+        assert_contains(error, "FOREIGN KEY constraint failed");
+    };
+    group.write(DUMP).unwrap();
+    assert_enforced();
+    assert_eq!(group.value("SELECT stat FROM sqlite_stat1"), SqlValue::Text("1 1".to_owned()));
+    let result = group.write("INSERT INTO invoice DEFAULT VALUES RETURNING id").unwrap();
+    assert_eq!(result.tables[0].rows, [[SqlValue::Integer(21)]]);
+
+    for (script, expected) in [
+        ("PRAGMA foreign_keys=OFF; DELETE FROM invoice", "table line violates its foreign key"),
+        ("PRAGMA foreign_keys=OFF; DROP TABLE invoice", "table line violates its foreign key"),
+        ("PRAGMA foreign_keys=OFF; SELECT absent", "no such column"),
+        ("BEGIN; PRAGMA foreign_keys=OFF; DROP TABLE invoice; COMMIT", "before BEGIN"),
+        (
+            "PRAGMA writable_schema=ON; INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)\
+             VALUES('table','s','s',0,'CREATE VIRTUAL TABLE s USING fts5(text)')",
+            "`jraft-admin sqlite-to-backup`",
+        ),
+    ] {
+        assert_contains(group.write(script).unwrap_err(), expected);
+        assert_enforced();
+    }
+
+    // SQLite's procedure to alter a table must not cascade, and the statements around it must.
+    let script = "
+        INSERT INTO line VALUES(2, 21), (3, 8); DELETE FROM invoice WHERE id = 21;
+        PRAGMA foreign_keys = OFF; BEGIN;
+        CREATE TABLE new(id INTEGER PRIMARY KEY); INSERT INTO new SELECT id FROM invoice;
+        DROP TABLE invoice; ALTER TABLE new RENAME TO invoice;
+        COMMIT; PRAGMA foreign_keys = ON;
+        DELETE FROM invoice WHERE id = 8";
+    group.write(script).unwrap();
+    assert_eq!(group.value("SELECT group_concat(id) FROM line"), SqlValue::Text("1".to_owned()));
+    group.write("PRAGMA foreign_keys = OFF; DELETE FROM prices").unwrap();
+    group.write("DELETE FROM invoice").unwrap();
+    assert_eq!(group.value("SELECT count(*) FROM line"), SqlValue::Integer(0));
+    wait_until(|| group.has_equal_hashes());
+}
+
+#[test]
+fn log_has_the_index_of_a_script_and_none_of_its_literals() {
+    let mut group = Group::new();
+    let log = Messages::default();
+    group.members.clear();
+    for (address, divisor) in MEMBERS.into_iter().zip([10, 10, 100]) {
+        let builder = group.builder(address).logger(log.logger());
+        group.members.insert(address, Service::start(builder, Prices { divisor }));
+    }
+    group.make_leader("a:1");
+    group.write("INSERT INTO prices VALUES(1, 50) RETURNING 'secret'").unwrap();
+    let index = group.members["a:1"].node().status().committed;
+    assert_eq!(log.containing(&format!("has changed 1 rows, at log index {index}")).len(), 1);
+
+    assert_contains(group.write("SELECT json_extract('1', 'secret')").unwrap_err(), "secret");
+    let script = "DELETE FROM prices WHERE bucket(cents) = 5 OR id IN ('secret', \"secret\", 4242)";
+    group.write(script).unwrap();
+    wait_until(|| !log.containing("DELETE FROM prices WHERE bucket(cents) = ?").is_empty());
+    assert_eq!(log.containing("writes with SQL").len(), 3);
+    assert_eq!([log.containing("secret"), log.containing("4242)")].concat(), [""; 0]);
 }
 
 #[test]

@@ -311,6 +311,48 @@ fn rejects_file_that_cannot_be_replicated() {
 }
 
 #[test]
+fn rejects_file_in_whose_tables_writes_would_fail() {
+    for (sql, expected) in [
+        ("CREATE TABLE t(at DEFAULT (datetime('now', 'LocalTime')))", "local time zone"),
+        ("CREATE TABLE t(a, CHECK(date(a, 'utc') > 0))", "local time zone"),
+        ("CREATE TABLE t(a DEFAULT (sqlite_version()))", "sqlite_version()"),
+        ("CREATE TABLE t(a REFERENCES dropped(id))", "no such table: main.dropped"),
+        (
+            "CREATE TABLE t(at DEFAULT (date('now'))); CREATE INDEX i ON t(date(at))",
+            "CURRENT_TIMESTAMP",
+        ),
+        (
+            "CREATE TABLE u(a);
+             CREATE TRIGGER t AFTER UPDATE ON u BEGIN SELECT time('now', \"localtime\"); END",
+            "trigger t",
+        ),
+        (
+            "CREATE TABLE t(a); CREATE TRIGGER r AFTER DELETE ON t BEGIN DELETE FROM dropped; END",
+            "no such table: main.dropped",
+        ),
+    ] {
+        assert_contains(Paths::with_source(sql).backup_error(1), expected);
+    }
+
+    // The application may have `fold`, and only reads use the view.
+    let paths = Paths::with_source(
+        "CREATE TABLE \"time\"(\"localtime\", at DEFAULT (datetime('now', 'utc')), b AS (1));
+         CREATE TRIGGER r AFTER INSERT ON time BEGIN SELECT fold('localtime'); END;
+         CREATE VIEW local AS SELECT datetime(at, 'localtime') FROM time",
+    );
+    file_to_backup(&paths.source, &paths.backup, 1, &FileOptions::default()).unwrap();
+}
+
+#[test]
+fn rejects_file_whose_default_calls_function_that_is_not_deterministic() {
+    let paths = Paths::with_source("CREATE TABLE t(id DEFAULT (uuid()))");
+    let options = FileOptions::default()
+        .prepare(|db| db.create_scalar_function("uuid", 0, FunctionFlags::SQLITE_UTF8, |_| Ok(4)));
+    let error = file_to_backup(&paths.source, &paths.backup, 1, &options).unwrap_err();
+    assert_contains(error, "uuid(), which is not registered with SQLITE_DETERMINISTIC");
+}
+
+#[test]
 fn rejects_file_that_is_not_a_database() {
     let paths = Paths::new();
     assert_eq!(paths.backup_error(1).kind(), std::io::ErrorKind::NotFound);

@@ -334,12 +334,14 @@ pub struct UserRequest {
     pub body: Bytes,
     /// The sender's identity, or `None` if the connection does not use TLS.
     pub identity: Option<Arc<Identity>>,
+    /// The sender's IP address, or `None` if the transport does not know it.
+    pub host: Option<Arc<str>>,
 }
 
 impl UserRequest {
     /// Creates a request from an unidentified sender.
     pub const fn new(body: Bytes) -> Self {
-        Self { body, identity: None }
+        Self { body, identity: None, host: None }
     }
 
     /// Sets the sender's identity.

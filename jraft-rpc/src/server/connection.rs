@@ -33,6 +33,8 @@ pub(super) struct Connection {
     pub(super) context: Arc<Context>,
     /// The client's address.
     pub(super) client_addr: String,
+    /// The host in `client_addr`, which all requests of the connection share.
+    pub(super) client_host: Arc<str>,
     /// The client's identity, set by the TLS handshake.
     pub(super) client_identity: OnceLock<PeerIdentity>,
     /// Set by the TLS handshake if the client is not a member.
@@ -92,6 +94,7 @@ impl Connection {
         Arc::new(Self {
             own_memory: MemoryShare::new(&context.limits.trusted_memory),
             context,
+            client_host: crate::io::address_host(&client_addr).into(),
             client_addr,
             client_identity: OnceLock::new(),
             guest: OnceLock::new(),

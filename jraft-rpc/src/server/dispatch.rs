@@ -16,7 +16,6 @@ use super::metrics::BadRequest;
 use super::response::{Content, ReplyTo, Response};
 use crate::bolt::{Class, RequestFrame, ResponseStatus};
 use crate::convert::{DecodeError, decode_request};
-use crate::io::address_host;
 
 /// What is known about a request before its body has arrived.
 pub(super) struct RequestHead<'a> {
@@ -186,7 +185,7 @@ fn forward_to_node(connection: &Arc<Connection>, request: &RequestFrame, mut mes
 
 /// Returns the client's host, and the names in its certificate if it has one.
 fn describe_client(connection: &Connection) -> String {
-    let host = address_host(&connection.client_addr);
+    let host = &*connection.client_host;
     match connection.client_identity.get() {
         Some(client) => format!("{host} ({})", client.identity),
         None => host.to_owned(),
@@ -249,7 +248,9 @@ fn handle_user_request(
 ) {
     let identity = connection.client_identity.get().map(|client| Arc::clone(&client.identity));
     if let Some(reply) = track_request(connection, &request, Handler::Application, Content::User) {
-        processor.handle(UserRequest::new(request.content).with_identity(identity), reply);
+        let mut request = UserRequest::new(request.content).with_identity(identity);
+        request.host = Some(Arc::clone(&connection.client_host));
+        processor.handle(request, reply);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{fmt, io};
 
 use jraft_core::internal::platform;
-use rusqlite::{Error, ErrorCode, ffi};
+use rusqlite::{Error, ErrorCode, Row, ffi};
 
 /// Creates the error for a statement that the store does not allow.
 pub(super) fn refused(reason: &str) -> Error {
@@ -14,6 +14,16 @@ pub(super) fn refused(reason: &str) -> Error {
 /// Creates an error that the application's SQL has caused.
 pub(super) fn sql_error(message: impl Into<String>) -> Error {
     Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), Some(message.into()))
+}
+
+/// Describes a row of `PRAGMA foreign_key_check`.
+pub(super) fn describe_violation(row: &Row<'_>) -> Result<String, Error> {
+    let table: String = row.get(0)?;
+    let parent: String = row.get(2)?;
+    Ok(format!(
+        "a row of table {table} violates its foreign key to table {parent}: `PRAGMA \
+         foreign_key_check` lists all such rows"
+    ))
 }
 
 /// Returns whether this member's database has failed, as opposed to the application's SQL.

@@ -13,7 +13,9 @@ use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension};
 
 use super::connection::check_sqlite_version;
 use super::dump;
+use super::errors::describe_violation;
 use super::extensions;
+use super::failing_writes::failing_write;
 use super::virtual_tables::{MODULES, VirtualTable};
 
 /// The size of the buffers, and thus the interval between two reports of progress.
@@ -32,7 +34,7 @@ pub struct FileOptions {
 }
 
 impl FileOptions {
-    /// Calls `prepare` on the connection to the file, before anything is read or written.
+    /// Calls `prepare` on each connection of the conversion, before anything is read or written.
     ///
     /// This is needed if the application has its own SQL functions or collations in the schema.
     /// Pass the same function as to [`Sqlite::open_with`](super::Sqlite::open_with).
@@ -64,7 +66,11 @@ impl FileOptions {
         // SQLite gives some relative paths another meaning, such as `:memory:` and `file:name`.
         let file = std::path::absolute(file)?;
         let flags = access | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-        let db = open(&file, flags).map_err(sql_error)?;
+        self.prepared(open(&file, flags))
+    }
+
+    fn prepared(&self, db: rusqlite::Result<Connection>) -> io::Result<Connection> {
+        let db = db.map_err(sql_error)?;
         if let Some(prepare) = &self.prepare {
             prepare(&db).map_err(sql_error)?;
         }
@@ -93,6 +99,8 @@ impl fmt::Debug for FileOptions {
 ///
 /// - is not an SQLite database, or is corrupt;
 /// - has a row that violates a foreign key;
+/// - has a table whose writes would fail in a replicated database, for example because a foreign
+///   key names a dropped table, or because a default or a trigger uses the local time zone;
 /// - has a virtual table other than of FTS5 or R*Tree;
 /// - uses the row ID 2⁶³ − 1, after which SQLite chooses row IDs at random;
 /// - has a table or another object whose name starts with `jraft_`;
@@ -167,6 +175,10 @@ fn export_file(file: &Path, output: &mut dyn Write, options: &FileOptions) -> io
             return Err(invalid_input(problem));
         }
     }
+    let empty = options.prepared(Connection::open_in_memory())?;
+    if let Some(problem) = failing_write(&db, &empty).map_err(sql_error)? {
+        return Err(invalid_input(problem));
+    }
 
     let size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
     let total: i64 = db.query_row(size, [], |row| row.get(0)).map_err(sql_error)?;
@@ -201,15 +213,7 @@ fn corruption(db: &Connection) -> rusqlite::Result<Option<String>> {
 }
 
 fn foreign_key_problem(db: &Connection) -> rusqlite::Result<Option<String>> {
-    let describe = |row: &rusqlite::Row<'_>| {
-        let table: String = row.get(0)?;
-        let parent: String = row.get(2)?;
-        Ok(format!(
-            "a row of table {table} violates its foreign key to table {parent}: `PRAGMA \
-             foreign_key_check` lists all such rows"
-        ))
-    };
-    db.query_row("PRAGMA foreign_key_check", [], describe).optional()
+    db.query_row("PRAGMA foreign_key_check", [], describe_violation).optional()
 }
 
 /// Describes the first table that uses the highest row ID.

@@ -14,7 +14,7 @@ use rusqlite::{Connection, Result, params_from_iter};
 use super::bindable::bindable;
 use super::errors::refused;
 use super::limits::ValueLimit;
-use super::sql::is_any_of;
+use super::sql::{self, is_any_of};
 
 const USE_COMMAND: &str = "put the value into the command";
 
@@ -74,8 +74,18 @@ impl DateFunctions {
     }
 
     /// Returns a function that is in both sets.
-    pub(super) fn first_common(self, other: Self) -> Option<&'static str> {
+    fn first_common(self, other: Self) -> Option<&'static str> {
         DATE_FUNCTIONS.get((self.0 & other.0).trailing_zeros() as usize).copied()
+    }
+
+    /// Fails if one of these functions, to which a write passes `'now'`, is also among those that
+    /// are `derived`: in an index or a generated column.
+    pub(super) fn check_not_in(self, derived: Self) -> Result<()> {
+        let Some(name) = self.first_common(derived) else { return Ok(()) };
+        Err(refused(&format!(
+            "{name}() of 'now' in a write, because an index or a generated column calls {name}(); \
+             pass CURRENT_TIMESTAMP instead"
+        )))
     }
 }
 
@@ -194,9 +204,7 @@ impl Inputs {
                 let is_local =
                     is_any_of(word, &["localtime"]) || (is_any_of(word, &["utc"]) && !has_now);
                 if is_local && self.is_writing {
-                    let reason =
-                        format!("{name}() in the local time zone, in a write; add a fixed offset");
-                    return Err(refused(&reason));
+                    return Err(local_time_error(name));
                 }
             } else if is_subsecond || is_any_of(word, &["now"]) {
                 has_now = true;
@@ -224,6 +232,37 @@ impl Inputs {
         let arguments = arguments.iter().copied().map(bindable);
         statement.query_row(params_from_iter(arguments), |row| row.get(0))
     }
+}
+
+/// Fails if the text of a `definition` shows a call that a write may not make. `derived` are the
+/// date functions in indexes and generated columns.
+pub(super) fn check_calls(definition: &str, derived: DateFunctions) -> Result<()> {
+    let mut functions_with_now = DateFunctions::default();
+    for (name, arguments) in sql::calls(definition) {
+        let is_called = |known: &&(&str, i32, &str)| {
+            known.0.eq_ignore_ascii_case(name) && known.1 as usize == arguments.len()
+        };
+        if let Some((name, _, remedy)) = REFUSED_FUNCTIONS.iter().find(is_called) {
+            return Err(refused(&format!("{name}(); {remedy}")));
+        }
+        if !is_any_of(name, &DATE_FUNCTIONS) {
+            continue;
+        }
+        let has = |word| arguments.iter().flatten().any(|text| is_any_of(text, &[word]));
+        let first_time = usize::from(is_any_of(name, &["strftime"]));
+        let has_now = arguments.len() == first_time || has("now");
+        if has("localtime") || (has("utc") && !has_now) {
+            return Err(local_time_error(name));
+        }
+        if has_now {
+            functions_with_now.insert(name);
+        }
+    }
+    functions_with_now.check_not_in(derived)
+}
+
+fn local_time_error(function: &str) -> rusqlite::Error {
+    refused(&format!("{function}() in the local time zone, in a write; add a fixed offset"))
 }
 
 /// The finalizer of SplitMix64.

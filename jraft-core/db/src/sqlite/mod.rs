@@ -183,6 +183,7 @@ mod directory;
 mod dump;
 mod errors;
 mod extensions;
+mod failing_writes;
 mod files;
 mod functions;
 mod header_table;

@@ -2,9 +2,10 @@
 
 use jraft_core::ApplyError;
 use jraft_core::admin::{SqlResult, SqlValue};
-use rusqlite::Row;
 use rusqlite::types::ValueRef;
+use rusqlite::{OptionalExtension, Row};
 
+use super::errors::describe_violation;
 use super::recorder::TIMEOUT_HINT;
 use super::rules::MIGRATION_HINT;
 use super::sql::{self, Directive};
@@ -17,6 +18,19 @@ const MAX_VALUE_BYTES: usize = 2 << 20;
 const DOT_COMMAND: &str =
     "only `sqlite3` has dot commands; list the tables with `SELECT name, sql FROM sqlite_schema`";
 const VACUUM: &str = "VACUUM is not needed, because each member returns free pages by itself";
+const VIRTUAL_TABLE: &str = "`.dump` restores a virtual table by writing to the schema, which a \
+    replicated database does not allow. Create and fill that table with ordinary statements, or \
+    load the dump with `sqlite3 new.sqlite < dump.sql`, and start the group from the result of \
+    `jraft-admin sqlite-to-backup`";
+
+/// The starts of the statements in the output of `.dump` that are skipped. SQLite creates
+/// `sqlite_sequence` by itself, and the store keeps no [samples](super::statistics).
+const SKIPPED_STATEMENTS: [&str; 3] = [
+    "PRAGMA writable_schema =",
+    "CREATE TABLE IF NOT EXISTS sqlite_sequence",
+    "INSERT INTO sqlite_stat4",
+];
+const SCHEMA_INSERTIONS: [&str; 2] = ["INSERT INTO sqlite_schema", "INSERT INTO sqlite_master"];
 
 pub(super) fn query(view: &View, script: &str, result: &mut SqlResult) -> Result<(), ApplyError> {
     const WRITES: &str = "it writes, which needs `--write`";
@@ -42,28 +56,80 @@ pub(super) fn write(
     script: &str,
     result: &mut SqlResult,
 ) -> Result<(), ApplyError> {
+    check_transactions(script)?;
+    let mut has_suspended_keys = false;
     for_each_statement(script, |text| {
-        let mut statement = db.prepare(text)?;
-        let columns = statement.column_names();
-        if !columns.is_empty() {
-            result.add_table(columns)?;
+        let starts_with = |start: &&str| sql::starts_with(text, start);
+        match Directive::parse(text) {
+            Some(Directive::ForeignKeys(true)) if !has_suspended_keys => Ok(()),
+            Some(Directive::ForeignKeys(is_enforced)) => {
+                has_suspended_keys = true;
+                Ok(db.with_recorder(|recorder, db| recorder.set_foreign_keys(db, is_enforced))?)
+            }
+            _ if SKIPPED_STATEMENTS.iter().any(starts_with) => Ok(()),
+            _ if SCHEMA_INSERTIONS.iter().any(starts_with) => Err(VIRTUAL_TABLE.into()),
+            _ => run_statement(db, text, result),
         }
-        let changes_rows = statement.changes_rows();
-        let mut rows = statement.query([])?;
-        while let Some(row) = rows.next()? {
-            add_row(row, result)?;
+    })?;
+    if has_suspended_keys { check_foreign_keys(db) } else { Ok(()) }
+}
+
+/// Fails if the script would have another effect in `sqlite3`, where `BEGIN` and `COMMIT` matter.
+fn check_transactions(script: &str) -> Result<(), String> {
+    let mut begun_at = None;
+    let mut are_keys_enforced = true;
+    for (number, text) in (1_usize..).zip(sql::statements(script)) {
+        match (Directive::parse(text), begun_at) {
+            (Some(Directive::Begin), None) => begun_at = Some(number),
+            (Some(Directive::Begin), Some(_)) => break,
+            (Some(Directive::Commit | Directive::Rollback), _) => begun_at = None,
+            (Some(Directive::ForeignKeys(value)), None) => are_keys_enforced = value,
+            (Some(Directive::ForeignKeys(value)), Some(_)) if value != are_keys_enforced => {
+                return Err(format!(
+                    "statement {number}: SQLite ignores `PRAGMA foreign_keys` within a \
+                     transaction; move it before BEGIN, or after COMMIT"
+                ));
+            }
+            _ => {}
         }
-        drop(rows);
-        if changes_rows {
-            result.changes += db.changes();
-        }
-        Ok(())
-    })
+    }
+    let Some(number) = begun_at else { return Ok(()) };
+    Err(format!(
+        "statement {number} begins a transaction that has no COMMIT, so the script may be truncated"
+    ))
+}
+
+fn run_statement(db: &Transaction, text: &str, result: &mut SqlResult) -> Result<(), ApplyError> {
+    let mut statement = db.prepare(text)?;
+    let columns = statement.column_names();
+    if !columns.is_empty() {
+        result.add_table(columns)?;
+    }
+    let changes_rows = statement.changes_rows();
+    let mut rows = statement.query([])?;
+    while let Some(row) = rows.next()? {
+        add_row(row, result)?;
+    }
+    drop(rows);
+    if changes_rows {
+        result.changes += db.changes();
+    }
+    Ok(())
+}
+
+/// Checks all rows, within the time limit of the script.
+fn check_foreign_keys(db: &Transaction) -> Result<(), ApplyError> {
+    let violation = db.query_row("PRAGMA foreign_key_check", [], describe_violation).optional();
+    let problem = violation.unwrap_or_else(|error| Some(describe_error(&error.into())));
+    match problem {
+        Some(problem) => Err(format!("the check of the foreign keys has failed: {problem}").into()),
+        None => Ok(()),
+    }
 }
 
 /// Calls `run` for each statement, and adds its number and text to an error.
 fn for_each_statement(
-    mut script: &str,
+    script: &str,
     mut run: impl FnMut(&str) -> Result<(), ApplyError>,
 ) -> Result<(), ApplyError> {
     if sql::trim_start(script).is_empty() {
@@ -74,30 +140,35 @@ fn for_each_statement(
         let line = before.matches('\n').count() + 1;
         return Err(format!("line {line} has a zero byte; write `char(0)` or a blob for it").into());
     }
-    for number in 1_usize.. {
-        let (text, rest) = sql::split_first(script);
-        if text.is_empty() {
-            break;
-        }
-        script = rest;
+    for (number, text) in (1_usize..).zip(sql::statements(script)) {
         let result = match Directive::parse(text) {
             // The whole script is one transaction anyway.
             Some(Directive::Begin | Directive::Commit) => Ok(()),
             Some(Directive::Rollback) => Err("it undoes the whole script".into()),
             _ if text.starts_with('.') => Err(DOT_COMMAND.into()),
             _ if sql::starts_with_any_of(text, &["vacuum"]) => Err(VACUUM.into()),
-            _ => run(text),
+            _ => check_characters(text).and_then(|()| run(text)),
         };
         result.map_err(|error| {
-            // These hints are for the developer of the application.
-            let reason = error.to_string().replace(MIGRATION_HINT, "");
-            let reason = reason.replace(TIMEOUT_HINT, " (`--time-limit`)");
-            // SQLite's code adds nothing to its message.
-            let reason = reason.split(": Error code ").next().unwrap_or_default();
+            let reason = describe_error(&error);
             format!("statement {number}, `{:.200}`: {reason:.1000}", text.trim_end())
         })?;
     }
     Ok(())
+}
+
+fn check_characters(statement: &str) -> Result<(), ApplyError> {
+    let Some(character) = sql::find_lookalike(statement) else { return Ok(()) };
+    let code = u32::from(character);
+    Err(format!("it has U+{code:04X} outside of a string; write a plain space or quote").into())
+}
+
+fn describe_error(error: &ApplyError) -> String {
+    // These hints are for the developer of the application.
+    let reason = error.to_string().replace(MIGRATION_HINT, "");
+    let reason = reason.replace(TIMEOUT_HINT, " (`--time-limit`)");
+    // SQLite's code adds nothing to its message.
+    reason.split(": Error code ").next().unwrap_or_default().to_owned()
 }
 
 fn add_row(row: &Row<'_>, result: &mut SqlResult) -> Result<(), ApplyError> {

@@ -181,10 +181,7 @@ impl Recorder {
             }
             // SQLite ignores this pragma within a transaction.
             Directive::ForeignKeys(_) if is_in_transaction => Ok(()),
-            Directive::ForeignKeys(is_enforced) => {
-                self.encoder.add_foreign_keys(*is_enforced);
-                self.fail_on_error(writer, writer.set_foreign_keys(*is_enforced))
-            }
+            Directive::ForeignKeys(is_enforced) => self.set_foreign_keys(writer, *is_enforced),
             Directive::Setting(sql) => {
                 self.encoder.add_setting(sql);
                 self.fail_on_error(writer, writer.execute_unrestricted(sql))
@@ -195,6 +192,13 @@ impl Recorder {
             }
             Directive::Ignored => Ok(()),
         }
+    }
+
+    /// Turns the enforcement of foreign keys on or off, until the end of the call.
+    pub(super) fn set_foreign_keys(&mut self, writer: &Writer, is_enforced: bool) -> Result<()> {
+        self.before_write(writer)?;
+        self.encoder.add_foreign_keys(is_enforced);
+        self.fail_on_error(writer, writer.set_foreign_keys(is_enforced))
     }
 
     /// Handles the error of a statement that has written nothing. The application may ignore it,
@@ -228,6 +232,10 @@ impl Recorder {
     ) -> Result<Recording> {
         let has_timed_out = self.failure.is_some() && writer.is_past_deadline();
         let deadline = writer.replace_deadline(None).filter(|_| has_timed_out);
+        if self.call.kind == CallKind::Command && self.encoder.has_foreign_keys() {
+            // The next command of the round uses the same transaction, even if this one has failed.
+            writer.set_foreign_keys(true).inspect_err(|_| writer.abort())?;
+        }
         let result = result.and_then(|()| {
             let writes = self.complete(writer);
             self.fail_on_error(writer, writes).map_err(|error| ApplyError::new(error.to_string()))

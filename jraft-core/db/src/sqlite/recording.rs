@@ -15,6 +15,10 @@
 //!
 //! Numbers are big-endian, and fields and values are those of an [export](super::dump). Steps that
 //! were rolled back are replayed too, because later ones can observe them in `last_insert_rowid()`.
+//!
+//! An operator's script that turns foreign keys off has the flag of a migration, because only that
+//! allows the step 06 in every release. The flag has no meaning outside of the recording.
+//!
 //! Every later release must read this format. The test `format_of_recordings_is_stable` pins it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +36,7 @@ use super::errors::{io_error, is_fault};
 use super::functions::Inputs;
 use super::limits::is_too_big;
 use super::rules::MIGRATION_HINT;
-use super::sql::Directive;
+use super::sql::{Directive, redact};
 use super::writer::{Outcome, Writer};
 use crate::files::{read_array, take_field, write_field};
 
@@ -61,6 +65,7 @@ pub(super) struct Encoder {
     steps: Vec<u8>,
     /// The number of each SQL text so far. A hash map would ask the system for random numbers.
     numbers: BTreeMap<Arc<str>, u32>,
+    has_foreign_keys: bool,
 }
 
 impl Encoder {
@@ -110,6 +115,12 @@ impl Encoder {
 
     pub(super) fn add_foreign_keys(&mut self, is_enforced: bool) {
         self.steps.extend([FOREIGN_KEYS, u8::from(is_enforced)]);
+        self.has_foreign_keys = true;
+    }
+
+    /// Returns whether a step turns foreign keys on or off.
+    pub(super) const fn has_foreign_keys(&self) -> bool {
+        self.has_foreign_keys
     }
 
     /// Marks the steps from `position` on as rolled back.
@@ -135,6 +146,11 @@ impl Encoder {
         if let Some(seed) = inputs.used_seed() {
             recording[1] |= HAS_SEED;
             recording.extend(seed.to_be_bytes());
+        }
+        if kind == CallKind::Command && self.has_foreign_keys {
+            recording[1] |= IS_MIGRATION;
+            // The replay of a migration starts without enforcement.
+            recording.extend([FOREIGN_KEYS, 1]);
         }
         recording.extend_from_slice(&self.steps);
         recording
@@ -296,6 +312,8 @@ impl fmt::Display for Divergence {
 impl std::error::Error for Divergence {}
 
 fn diverged(sql: &str, result: &str) -> io::Error {
+    // This error is logged, and the statement may be an operator's, with a password in it.
+    let sql = redact(sql);
     io::Error::other(Divergence(format!(
         "the statement `{sql:.300}` has another result than on the leader ({result}); the data, \
          an SQL function or the version of SQLite differs. If the other followers have halted \

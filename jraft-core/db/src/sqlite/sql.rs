@@ -107,6 +107,15 @@ pub(super) fn is_setting(name: &str) -> bool {
     is_any_of(name, &CONNECTION_SETTINGS) || is_any_of(name, &FILE_SETTINGS)
 }
 
+/// Returns the statements of `sql`, each with its semicolon.
+pub(super) fn statements(mut sql: &str) -> impl Iterator<Item = &str> {
+    std::iter::from_fn(move || {
+        let (first, rest) = split_first(sql);
+        sql = rest;
+        (!first.is_empty()).then_some(first)
+    })
+}
+
 /// Returns the first statement of `sql` with its semicolon, and the rest. The statement is empty if
 /// there is none. This follows `sqlite3_complete`.
 pub(super) fn split_first(sql: &str) -> (&str, &str) {
@@ -148,6 +157,40 @@ pub(super) fn changes_schema(statement: &str) -> bool {
 
 pub(super) fn starts_with_any_of(statement: &str, keywords: &[&str]) -> bool {
     Tokens(statement).next().is_some_and(|token| is_any_of(token, keywords))
+}
+
+/// Returns whether `statement` starts with the tokens of `start`, possibly in quotes.
+pub(super) fn starts_with(statement: &str, start: &str) -> bool {
+    let mut tokens = Tokens(statement).map(unquote);
+    Tokens(start).all(|word| tokens.next().is_some_and(|token| token.eq_ignore_ascii_case(word)))
+}
+
+/// Returns a character outside of comments and quotes that only looks like a space or a quote, as
+/// in text from a web page. SQLite takes it for a part of a name.
+pub(super) fn find_lookalike(statement: &str) -> Option<char> {
+    let is_lookalike = |character: &char| {
+        character.is_whitespace() || matches!(character, '\u{200b}' | '‘' | '’' | '“' | '”')
+    };
+    let words = Tokens(statement).filter(|token| unquote(token) == *token);
+    words.flat_map(str::chars).find(is_lookalike)
+}
+
+/// Returns `statement` with a `?` in place of each literal, and without comments, for a log.
+pub(super) fn redact(statement: &str) -> String {
+    let mut redacted = String::new();
+    let mut tokens = Tokens(statement);
+    let mut previous = "";
+    loop {
+        let has_gap = skip_whitespace_and_comments(tokens.0).len() < tokens.0.len();
+        let Some(token) = tokens.next() else { return redacted };
+        // SQLite takes an unknown name in double quotes for a string.
+        let is_table = is_any_of(previous, &["into", "update", "from", "table"]);
+        let is_literal = token.starts_with(|first: char| first == '\'' || first.is_ascii_digit())
+            || (token.starts_with('"') && !is_table);
+        redacted += if has_gap { " " } else { "" };
+        redacted += if is_literal { "?" } else { token };
+        previous = token;
+    }
 }
 
 /// Returns whether `keyword` occurs outside of comments and quotes.
@@ -218,20 +261,14 @@ pub(super) enum Reference<'a> {
 /// Returns the calls, collations and other names in `statement`. Some may be no calls after all.
 pub(super) fn references(statement: &str) -> Vec<Reference<'_>> {
     let tokens: Vec<&str> = Tokens(statement).collect();
-    let is_index = tokens.iter().take(3).any(|token| token.eq_ignore_ascii_case("index"));
     let mut references = Vec::new();
     for (position, pair) in tokens.windows(2).enumerate() {
         let name = unquote(pair[1]);
         let rest = &tokens[position + 2..];
-        // The parentheses after these names hold columns.
-        let is_table = is_any_of(pair[0], &["into", "table", "exists", "references", "view"])
-            || (is_index && pair[0].eq_ignore_ascii_case("on"));
         if pair[0].eq_ignore_ascii_case("collate") {
             references.push(Reference::Collation(name));
-        } else if let ["(", arguments @ ..] = rest
-            && !is_table
-        {
-            references.push(Reference::Call { name, arguments: count_arguments(arguments) });
+        } else if let Some(arguments) = arguments_of_call(&tokens, position + 1) {
+            references.push(Reference::Call { name, arguments: arguments.len() as i32 });
         } else {
             references.push(Reference::Other(name));
         }
@@ -248,24 +285,55 @@ pub(super) fn references(statement: &str) -> Vec<Reference<'_>> {
     references
 }
 
-/// Counts the arguments in `tokens`, which follow an opening parenthesis.
-fn count_arguments(tokens: &[&str]) -> i32 {
-    if matches!(tokens, [")", ..] | ["*", ")", ..]) {
-        return 0;
+/// Returns the name and the arguments of each call in `statement`. An argument is `None` unless it
+/// is a quoted text.
+pub(super) fn calls(statement: &str) -> Vec<(&str, Vec<Option<&str>>)> {
+    let tokens: Vec<&str> = Tokens(statement).collect();
+    let call_at = |position: usize| {
+        let arguments = arguments_of_call(&tokens, position)?;
+        let texts = arguments.into_iter().map(|argument| match *argument {
+            [token] if token.starts_with(['\'', '"']) => Some(unquote(token)),
+            _ => None,
+        });
+        Some((unquote(tokens[position]), texts.collect()))
+    };
+    (1..tokens.len()).filter_map(call_at).collect()
+}
+
+/// Returns the tokens of each argument, if the token at `position` may be the name in a call.
+fn arguments_of_call<'a, 'b>(tokens: &'a [&'b str], position: usize) -> Option<Vec<&'a [&'b str]>> {
+    let ["(", rest @ ..] = &tokens[position + 1..] else { return None };
+    // The parentheses after these names hold columns.
+    let previous = tokens[position - 1];
+    let is_index = tokens.iter().take(3).any(|token| token.eq_ignore_ascii_case("index"));
+    if is_any_of(previous, &["into", "table", "exists", "references", "view"])
+        || (is_index && previous.eq_ignore_ascii_case("on"))
+    {
+        return None;
     }
-    let mut count = 1;
+    let mut arguments = Vec::new();
+    if matches!(rest, [")", ..] | ["*", ")", ..]) {
+        return Some(arguments);
+    }
+    let mut start = 0;
+    let mut end = 0;
     let mut depth = 0_usize;
-    for token in tokens {
+    for token in rest {
         match *token {
             "(" => depth += 1,
             ")" if depth == 0 => break,
             ")" => depth -= 1,
-            "," if depth == 0 => count += 1,
+            "," if depth == 0 => {
+                arguments.push(&rest[start..end]);
+                start = end + 1;
+            }
             _ if depth == 0 && token.eq_ignore_ascii_case("order") => break,
             _ => {}
         }
+        end += 1;
     }
-    count
+    arguments.push(&rest[start..end]);
+    Some(arguments)
 }
 
 pub(super) fn is_any_of(word: &str, words: &[&str]) -> bool {

@@ -43,17 +43,13 @@ impl Transaction {
     }
 
     /// Runs several statements without parameters, and discards their rows.
-    pub fn execute_batch(&self, mut sql: &str) -> Result<()> {
-        loop {
-            let (first, rest) = sql::split_first(sql);
-            if first.is_empty() {
-                return Ok(());
-            }
-            let mut statement = self.prepare(first)?;
+    pub fn execute_batch(&self, sql: &str) -> Result<()> {
+        for text in sql::statements(sql) {
+            let mut statement = self.prepare(text)?;
             let mut rows = statement.query([])?;
             while rows.next()?.is_some() {}
-            sql = rest;
         }
+        Ok(())
     }
 
     /// Runs one statement, and converts its first row.

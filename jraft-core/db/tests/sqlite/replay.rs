@@ -191,7 +191,8 @@ fn replay_with_other_result_names_statement() {
         let member =
             Member::with_schema(&format!("CREATE TABLE t(a UNIQUE); INSERT INTO t VALUES{rows}"));
         let db = member.store.begin().unwrap();
-        assert_contains(member.store.replay(&db, &writes).unwrap_err(), update);
+        let error = member.store.replay(&db, &writes).unwrap_err();
+        assert_contains(error, "`UPDATE t SET a = a + ? WHERE a = ?`");
         member.store.commit(db, b"header").unwrap_err();
     }
 }

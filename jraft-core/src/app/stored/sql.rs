@@ -2,13 +2,16 @@
 //!
 //! A query is a linearizable read. A write is a command like those of the application, except that
 //! the leader passes it to [`Store::write_sql`] instead of `apply`.
+//!
+//! The member logs who has written, and at which log index. It logs neither the script nor its
+//! error, which quotes it, because they may contain passwords or personal data.
 
 use std::time::Duration;
 
 use bytes::Buf;
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{UserMessage, UserRequest};
-use jraft_spi::{RaftError, Status};
+use jraft_spi::{LogIndex, RaftError, Status};
 
 use super::{Store, Stored, StoredApp, StoredHandle};
 use crate::app::codec::decode_reply;
@@ -28,8 +31,6 @@ const PREFIX: u8 = 0xc1;
 const REQUIREMENTS: Requirements = Requirements::version(1);
 /// The part of a message that is kept for what surrounds a result.
 const RESPONSE_OVERHEAD_BYTES: usize = 1 << 10;
-/// The log of a member has at most this many characters of a script.
-const MAX_LOGGED_CHARS: usize = 4096;
 
 /// An operator's write: [`PREFIX`], the time limit in milliseconds as u64, and the script.
 pub(super) struct SqlCommand<'a> {
@@ -95,13 +96,14 @@ async fn respond<A: StoredApp>(
         SqlRequest::NewRequestId => encode(&name, &handle.new_request_id()),
         SqlRequest::Write(id, script) => {
             let log = &node.inner().env.log;
-            let sender = request.identity.map(|identity| identity.to_string());
-            let sender = sender.unwrap_or_else(|| "an operator without TLS".to_owned());
-            let text: String = script.text.chars().take(MAX_LOGGED_CHARS).collect();
-            slog::warn!(log, "{sender} writes with SQL, as request {id}: {text:?}");
+            let sender = describe_sender(&request);
+            let bytes = script.text.len();
+            slog::warn!(log, "{sender} writes with SQL, as request {id} of {bytes} bytes");
 
-            let response = write(&handle, id, &script).await;
-            slog::warn!(log, "the SQL of request {id} {}", describe(&response));
+            let (response, index) = write(&handle, id, &script).await;
+            let outcome = describe(&response);
+            let place = index.map(|index| format!(", at log index {index}")).unwrap_or_default();
+            slog::warn!(log, "the SQL of request {id} from {sender} {outcome}{place}");
             encode(&name, &response?)
         }
     }
@@ -126,28 +128,40 @@ async fn query<A: StoredApp>(
     }
 }
 
+/// Returns the response, and the index of the entry if the script has one.
 async fn write<A: StoredApp>(
     handle: &StoredHandle<A>,
     id: RequestId,
     script: &Script,
-) -> Result<SqlResponse, Status> {
+) -> (Result<SqlResponse, Status>, Option<LogIndex>) {
     let mut command = envelope_header(Some(RequestKey::Id(id)));
     let time_limit = script.time_limit.min(MAX_TIME_LIMIT);
     SqlCommand { script: &script.text, time_limit }.encode_into(&mut command);
 
     let applied = handle.raw().submit_encoded(Some(id), command, REQUIREMENTS).await;
-    match applied.and_then(|applied| decode_reply(&applied.reply, applied.index)) {
+    let index = applied.as_ref().ok().map(|applied| applied.index);
+    let response = match applied.and_then(|applied| decode_reply(&applied.reply, applied.index)) {
         Ok(result) => Ok(SqlResponse::Succeeded(result)),
         Err(Error::Command(error)) => Ok(SqlResponse::Failed(error.message().to_owned())),
         Err(Error::Rejected(rejection)) => Err(rejection.into()),
         Err(error) => Ok(SqlResponse::Unknown(error.into())),
+    };
+    (response, index)
+}
+
+/// Returns the sender's host and the names in its certificate, as in the log of admin requests.
+fn describe_sender(request: &UserRequest) -> String {
+    let host = request.host.as_deref().unwrap_or("an admin client");
+    match &request.identity {
+        Some(identity) => format!("{host} ({identity})"),
+        None => host.to_owned(),
     }
 }
 
 fn describe(response: &Result<SqlResponse, Status>) -> String {
     match response {
         Ok(SqlResponse::Succeeded(result)) => format!("has changed {} rows", result.changes),
-        Ok(SqlResponse::Failed(message)) => format!("has failed: {message:?}"),
+        Ok(SqlResponse::Failed(_)) => "has failed".to_owned(),
         Ok(SqlResponse::Unknown(status)) => format!("has no outcome yet: {status}"),
         Err(status) => format!("was rejected: {status}"),
     }

@@ -129,12 +129,6 @@ impl Writer {
         if functions.is_empty() {
             return Ok(());
         }
-        let Some(name) = functions.first_common(self.schema()?.derived_dates) else {
-            return Ok(());
-        };
-        Err(refused(&format!(
-            "{name}() of 'now' in a write, because an index or a generated column calls {name}(); \
-             pass CURRENT_TIMESTAMP instead"
-        )))
+        functions.check_not_in(self.schema()?.derived_dates)
     }
 }
