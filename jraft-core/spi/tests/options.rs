@@ -340,12 +340,27 @@ fn options_round_trip() {
 }
 
 #[test]
+fn accepts_names_as_seata_spells_them() {
+    let text = "election-timeout-ms = 500\nsnapshot-interval = 600\napply-batch = 32\n\
+                max-append-bufferSize = 262144\n[raft-options]\ndisruptor-buffer-size = 4096";
+    let mut options = NodeOptions::default();
+    let warnings = options.merge(toml::Deserializer::parse(text).unwrap()).unwrap();
+    assert_eq!(warned_options(&warnings), ["apply_batch", "max_append_buffer_size"]);
+    assert_eq!(options.election_timeout_ms, 500);
+    assert_eq!(options.snapshot_interval_secs, 600);
+    assert_eq!(options.raft.disruptor_buffer_size, 4096);
+
+    let twice = toml::Deserializer::parse("apply-batch = 1\napplyBatch = 2").unwrap();
+    assert!(matches!(options.merge(twice), Err(OptionError::Duplicate { .. })));
+}
+
+#[test]
 fn suggests_nearest_name_in_same_case_style() {
     for (name, nearest) in [
         ("electoin_timeout_ms", Some("election_timeout_ms")),
         ("electionTimoutMs", Some("electionTimeoutMs")),
         ("ElectionTimeoutMs", Some("electionTimeoutMs")),
-        ("election-timeout-ms", Some("election_timeout_ms")),
+        ("election-timout-ms", Some("election_timeout_ms")),
         ("election_timeout", Some("election_timeout_ms")),
         ("election_timeoutMs", Some("electionTimeoutMs")),
         ("sycn", Some("sync")),

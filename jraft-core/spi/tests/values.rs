@@ -57,7 +57,7 @@ fn group_ids_match_sofajraft() {
 #[test]
 fn peer_ids_match_sofajraft() {
     for row in rows("peer_id.tsv") {
-        let peer = PeerId::try_from(unquote(&row["text"]));
+        let peer = PeerId::parse_exact(&unquote(&row["text"]));
         if &row["result"] != "ok" {
             // SOFAJRaft rejects an invalid peer ID by either returning false or throwing an
             // exception. This library returns a parse error in both cases.

@@ -47,3 +47,39 @@ fn dead_machine_that_was_drained_deletes_its_data_when_it_returns() {
     load.wait_for_progress();
     load.verify(&cluster[replacement]);
 }
+
+#[test]
+fn machine_keeps_its_spelling_and_is_found_by_any() {
+    let mut cluster = Cluster::new(1, 1, &[]);
+    let name = cluster[0].raft.replace("127.0.0.1", "LocalHost");
+    let typed = name.to_lowercase();
+    cluster[0].raft.clone_from(&name);
+    cluster[0].args = vec![format!("--seeds={typed},")];
+    cluster.start_all();
+
+    let other = cluster.add_machine();
+    cluster[other].args = vec![format!("--seeds= {typed}")];
+    cluster[other].start();
+    let machines = [typed.parse().unwrap()];
+    let admin = cluster.admin();
+    for (error, expected) in [
+        (block_on(admin.drain(&machines)).unwrap_err(), format!("draining {name} would leave")),
+        (block_on(admin.cancel_drain(&machines)).unwrap_err(), format!("{name} is not draining")),
+        (block_on(admin.plan_recovery(&machines)).unwrap_err(), format!("{name} is up")),
+    ] {
+        assert!(error.to_string().contains(&expected), "{error}");
+    }
+
+    cluster[0].kill();
+    let mapping = [typed.as_str(), &cluster[other].raft]
+        .map(|old| (old.parse().unwrap(), old.parse().unwrap()));
+    let copy = block_on(admin.readdress(&cluster[0].data, &mapping)).unwrap();
+    assert_eq!(copy.to_string(), name);
+
+    cluster[0].wipe();
+    cluster[0].raft = typed;
+    cluster[0].args = vec![format!("--seeds={}", cluster[other].raft)];
+    cluster[0].spawn();
+    assert!(!cluster[0].wait_for_exit().success());
+    assert!(cluster[0].log().contains(&format!("another spelling of the machine {name}")));
+}

@@ -52,8 +52,7 @@ pub(super) fn parse_group(text: Option<&str>) -> Result<GroupId, DecodeError> {
 }
 
 pub(super) fn parse_peer(field: &str, text: Option<&str>) -> Result<PeerId, DecodeError> {
-    required(field, text)?
-        .parse()
+    PeerId::parse_exact(required(field, text)?)
         .map_err(|error| DecodeError::invalid(format!("{field}: {error}")))
 }
 

@@ -378,7 +378,8 @@ fn encode_peers(out: &mut Vec<u8>, peers: &EntryPeers) {
 
 fn decode_peers(bytes: &[u8]) -> Result<EntryPeers, RecordError> {
     let mut fields = Fields(bytes);
-    let mut next_list = || fields.list(|peer| Ok(peer.text()?.parse().map_err(|_| MALFORMED)?));
+    let mut next_list =
+        || fields.list(|peer| Ok(PeerId::parse_exact(peer.text()?).map_err(|_| MALFORMED)?));
     let peers = next_list()?;
     let old_peers = next_list()?;
     let learners = next_list()?;

@@ -162,7 +162,7 @@ impl Admin {
         loop {
             let survey = self.retry(|| self.survey_once_started(lost)).await??;
             check_no_newer_database(&survey)?;
-            let plan = plan(&survey, lost);
+            let plan = plan(&survey, &survey.placement.spellings_of(lost));
             if plan.recovery.is_within(accepted) {
                 return Ok(plan);
             }
@@ -184,6 +184,7 @@ impl Admin {
             Ok(survey) => survey,
             Err(error) => return Ok(Err(error)),
         };
+        let lost = &survey.placement.spellings_of(lost);
         if let Err(error) = check_lost(&self.directory, &survey, lost) {
             return Ok(Err(error));
         }
@@ -238,7 +239,8 @@ fn check_lost(directory: &Directory, survey: &Survey, lost: &[Endpoint]) -> Resu
         ensure!(!survey.is_up(machine), InvalidInput, "{machine} is up, so it is not lost");
     }
 
-    machines.retain(|machine, report| report.is_err() && !lost.contains(machine));
+    let is_lost = |machine: &Endpoint| lost.iter().any(|named| named.is_same_address(machine));
+    machines.retain(|machine, report| report.is_err() && !is_lost(machine));
     if machines.is_empty() {
         return Ok(());
     }

@@ -124,6 +124,7 @@ impl Admin {
     fn drain_boxed<'a>(&'a self, machines: &'a [Endpoint]) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let placement = self.directory.fetch().await?;
+            let machines = &placement.spellings_of(machines);
             self.check_quorums_for_drain(&placement, machines)?;
             self.check_room_for_drain(&placement, machines)?;
             let version = self.change(Change::Drain(machines.iter().cloned().collect())).await?;
@@ -147,6 +148,7 @@ impl Admin {
     fn cancel_drain_boxed<'a>(&'a self, machines: &'a [Endpoint]) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let placement = self.directory.fetch().await?;
+            let machines = &placement.spellings_of(machines);
             for machine in machines {
                 ensure!(!placement.is_active(machine), InvalidInput, "{machine} is not draining");
             }

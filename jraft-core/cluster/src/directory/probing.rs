@@ -122,10 +122,13 @@ impl Directory {
     /// Returns whether a machine without data may join a cluster that has contacted it. Another
     /// cluster may still list a dead machine at its address.
     fn may_join(&self, placement: &Placement) -> bool {
-        let mut seeds = self.seeds.iter().filter(|seed| Some(*seed) != self.me()).peekable();
-        seeds.peek().is_none()
-            || seeds
-                .any(|seed| placement.machines.contains_key(seed) || placement.has_drained(seed))
+        let is_own = |seed: &Endpoint| self.me().is_some_and(|me| me.is_same_address(seed));
+        let is_listed = |seed: &Endpoint| {
+            placement.machines.contains_key(&placement.spelling_of(seed))
+                || placement.has_drained(seed)
+        };
+        let mut seeds = self.seeds.iter().filter(|seed| !is_own(seed)).peekable();
+        seeds.peek().is_none() || seeds.any(is_listed)
     }
 
     /// Returns `false` for an address change that the operator has not made on this machine too.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use jraft_core::env::BoxFuture;
+use jraft_core::members::Endpoint;
 use slog::{info, warn};
 use tokio::sync::oneshot;
 
@@ -146,6 +147,7 @@ async fn join(host: &Host) -> Result<Membership> {
             }
             Ok(placement) => {
                 check_binary(host, &placement)?;
+                check_spelling(&host.me, &placement)?;
                 let change = Change::Register(host.me.clone(), report.machine.clone());
                 host.placement_group.change(&placement, change).await
             }
@@ -165,6 +167,17 @@ async fn join(host: &Host) -> Result<Membership> {
         }
         host.env.sleep(INTERVAL).await;
     }
+}
+
+/// Fails if the address of a machine would join again, as a second machine.
+fn check_spelling(me: &Endpoint, placement: &Placement) -> Result<()> {
+    let listed = placement.spelling_of(me);
+    ensure!(
+        listed == *me,
+        InvalidInput,
+        "{me} is another spelling of the machine {listed}: start it with that address"
+    );
+    Ok(())
 }
 
 fn is_member(host: &Host, placement: &Placement, id: u64) -> bool {

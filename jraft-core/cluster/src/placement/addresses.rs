@@ -1,6 +1,6 @@
 //! Replaces the addresses of the machines in a placement. `admin::readdress` has the procedure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use jraft_core::members::Endpoint;
@@ -16,13 +16,12 @@ pub(crate) struct AddressMapping(BTreeMap<Endpoint, Endpoint>);
 impl AddressMapping {
     /// Validates pairs of an old and a new address.
     pub(crate) fn new(pairs: &[(Endpoint, Endpoint)]) -> Result<Self> {
-        let mut mapping = BTreeMap::new();
-        let mut new_addresses = BTreeSet::new();
+        let mut mapping = BTreeMap::<Endpoint, Endpoint>::new();
         for (old, new) in pairs {
             check_machine_address(new)?;
             ensure!(!mapping.contains_key(old), InvalidInput, "the mapping lists {old} twice");
             ensure!(
-                new_addresses.insert(new),
+                !mapping.values().any(|other| other.is_same_address(new)),
                 InvalidInput,
                 "the mapping gives {new} to two machines"
             );
@@ -44,6 +43,15 @@ impl AddressMapping {
     /// Returns a number with which machines compare their mappings.
     pub(crate) fn checksum(&self) -> u32 {
         crc32fast::hash(self.to_string().as_bytes())
+    }
+
+    /// Returns the mapping with the old addresses spelled as in `placement`.
+    fn spelled_as_in(&self, placement: &Placement) -> Result<Self> {
+        let respell = |(old, new): (&Endpoint, &Endpoint)| {
+            let listed = placement.spelling_of(old);
+            (listed.clone(), if old == new { listed } else { new.clone() })
+        };
+        Self::new(&self.0.iter().map(respell).collect::<Vec<_>>())
     }
 
     fn reversed(&self) -> Self {
@@ -82,7 +90,8 @@ impl fmt::Display for AddressMapping {
 /// Fails unless other machines could connect to `address`.
 pub(crate) fn check_machine_address(address: &Endpoint) -> Result<()> {
     address.clone().validate_port()?;
-    let is_wildcard = ["", "0.0.0.0", "[::]"].contains(&address.host());
+    let has_host = |host| Endpoint::new(host, address.port()).is_same_address(address);
+    let is_wildcard = ["", "0.0.0.0", "[::]"].into_iter().any(has_host);
     ensure!(
         !is_wildcard,
         InvalidInput,
@@ -92,12 +101,22 @@ pub(crate) fn check_machine_address(address: &Endpoint) -> Result<()> {
 }
 
 impl Placement {
+    /// Returns the address of the machine that an operator means by `typed`, or else `typed`.
+    pub(crate) fn spelling_of(&self, typed: &Endpoint) -> Endpoint {
+        typed.spelled_as_in(self.machines.keys())
+    }
+
+    /// Applies [`Self::spelling_of`] to each address.
+    pub(crate) fn spellings_of(&self, typed: &[Endpoint]) -> Vec<Endpoint> {
+        typed.iter().map(|address| self.spelling_of(address)).collect()
+    }
+
     /// Starts or corrects an address change in the placement of the machine at `own`. Returns the
     /// new address and the new placement of that machine.
     pub(crate) fn readdressed(
         &self,
         mut own: Endpoint,
-        mut mapping: AddressMapping,
+        mapping: AddressMapping,
     ) -> Result<(Endpoint, Self)> {
         let mut placement = self.clone();
         if let Some(earlier) = &self.pending_mapping {
@@ -110,6 +129,7 @@ impl Placement {
             placement.placement_group = Assignment::default();
         }
 
+        let mut mapping = mapping.spelled_as_in(&placement)?;
         let unlisted = mapping.unlisted(&placement);
         ensure!(
             unlisted.is_empty(),

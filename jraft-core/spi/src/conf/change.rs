@@ -110,14 +110,16 @@ impl ConfigurationChange {
     ///   is not in `current`.
     /// - [`ConfigurationError::NotVoter`] if a voter to remove is a learner.
     /// - [`ConfigurationError::InvalidPort`] if a new member's port is out of range.
+    /// - [`ConfigurationError::OtherSpelling`] if an address is spelled differently in `current`.
     /// - Any error of [`Configuration::check`] for the result.
     pub fn apply(&self, current: &Configuration) -> Result<Configuration, ConfigurationError> {
         let new = self.apply_edit(current)?;
-        // Validate the ports of new members only. An existing member with an invalid port must not
-        // block changes, such as its own removal.
+        // Validate new members only. An existing member with an invalid port or a second spelling
+        // must not block changes, such as its own removal.
         let is_member = |peer: &&PeerId| current.contains(peer) || current.is_learner(peer);
         for peer in new.peers().iter().chain(new.learners()).filter(|peer| !is_member(peer)) {
             peer.clone().validate_port().map_err(ConfigurationError::InvalidPort)?;
+            new.check_spelling(peer)?;
         }
         Ok(new)
     }
@@ -128,6 +130,11 @@ impl ConfigurationChange {
                 expected: expected.to_string(),
                 actual: current.to_string(),
             });
+        }
+        for peer in self.named_members() {
+            if !current.contains(peer) && !current.is_learner(peer) {
+                current.check_spelling(peer)?;
+            }
         }
         let mut peers = current.peers().to_vec();
         let mut learners = current.learners().to_vec();
@@ -162,10 +169,21 @@ impl ConfigurationChange {
         }
         validate(Configuration::new(peers, learners))
     }
+
+    /// Returns the peers that this change expects to be members.
+    fn named_members(&self) -> &[PeerId] {
+        match &self.edit {
+            Edit::RemovePeers(peers) | Edit::RemoveLearners(peers) => peers,
+            // A change of the spelling can be repeated, like any other replacement.
+            Edit::Replace(old, new) if old.is_same_address(new) => &[],
+            Edit::Replace(peer, _) | Edit::Promote(peer) => std::slice::from_ref(peer),
+            _ => &[],
+        }
+    }
 }
 
 fn validate(conf: Configuration) -> Result<Configuration, ConfigurationError> {
-    conf.check()?;
+    conf.check_roles()?;
     Ok(conf)
 }
 

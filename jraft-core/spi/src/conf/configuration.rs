@@ -7,12 +7,13 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::ConfigurationError;
-use crate::entity::{ParseError, PeerId, address_hint, text_conversions};
+use crate::entity::{ParseError, PeerId, address_hint, text_conversions, trim_typed};
 
 /// The voters and learners of a group. As in SOFAJRaft, method names call the voters *peers*.
 ///
-/// The string form is `a:1,b:1,c:1/learner`. Two configurations are equal if they have the same
-/// voters in the same order, and the same learners in any order.
+/// The string form is `a:1,b:1,c:1/learner`. Parsing ignores whitespace around the members, and a
+/// trailing comma. Two configurations are equal if they have the same voters in the same order, and
+/// the same learners in any order.
 ///
 /// # Examples
 ///
@@ -93,9 +94,30 @@ impl Configuration {
     ///
     /// # Errors
     ///
-    /// Returns [`ConfigurationError::NoVoters`], [`ConfigurationError::DuplicateVoter`] or
-    /// [`ConfigurationError::VoterIsLearner`].
+    /// Returns [`ConfigurationError::NoVoters`], [`ConfigurationError::DuplicateVoter`],
+    /// [`ConfigurationError::VoterIsLearner`] or [`ConfigurationError::OtherSpelling`].
     pub fn check(&self) -> Result<(), ConfigurationError> {
+        self.check_roles()?;
+        for member in self.peers.iter().chain(&self.learners).rev() {
+            self.check_spelling(member)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a member has the address of `peer` in another spelling.
+    pub(super) fn check_spelling(&self, peer: &PeerId) -> Result<(), ConfigurationError> {
+        let mut members = self.peers.iter().chain(&self.learners);
+        match members.find(|member| *member != peer && member.is_same_address(peer)) {
+            Some(member) => Err(ConfigurationError::OtherSpelling {
+                given: peer.to_string(),
+                member: member.clone(),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails unless there is a voter, and each member is listed once.
+    pub(super) fn check_roles(&self) -> Result<(), ConfigurationError> {
         if self.is_empty() {
             return Err(ConfigurationError::NoVoters);
         }
@@ -175,9 +197,11 @@ impl FromStr for Configuration {
         }
         let mut peers = Vec::new();
         let mut learners = Vec::new();
-        for item in text.split(',').map(str::trim) {
+        let list = trim_typed(text);
+        for item in list.strip_suffix(',').unwrap_or(list).split(',').map(str::trim) {
+            // It may be an unset variable, as in `$A,$B,$C`.
             if item.is_empty() {
-                return invalid("empty member between two commas or at either end".into());
+                return invalid("empty member before a comma".into());
             }
             match item.strip_suffix(LEARNER_SUFFIX) {
                 Some(learner) => learners.push(learner.trim_end().parse()?),
@@ -263,11 +287,7 @@ mod tests {
         for (text, reason) in [
             ("", "configuration \"\": no members, expected host:port,host:port"),
             (" ", "configuration \" \": no members, expected host:port,host:port"),
-            (
-                "a:1,,b:1",
-                "configuration \"a:1,,b:1\": empty member between two commas or at either end",
-            ),
-            ("a:1,", "configuration \"a:1,\": empty member between two commas or at either end"),
+            ("a:1,,b:1", "configuration \"a:1,,b:1\": empty member before a comma"),
             ("a:1,bad,b:1", "peer id \"bad\": no port, expected host:port"),
             ("a:1,/learner", "peer id \"\": must not be empty"),
             ("a:1,b:1/Learner", "peer id \"b:1/Learner\": the only valid suffix is /learner"),

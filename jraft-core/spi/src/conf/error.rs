@@ -15,6 +15,15 @@ pub enum ConfigurationError {
     /// A peer is listed as both a voter and a learner.
     #[error("{0} cannot be a voter and a learner")]
     VoterIsLearner(PeerId),
+    /// An address differs from that of a member only in case, or in the notation of IPv6. Members
+    /// compare addresses as strings, so the two would count as different members.
+    #[error("{given} is another spelling of the member {member}: use one spelling everywhere")]
+    OtherSpelling {
+        /// The string form of the address that was given.
+        given: String,
+        /// The member with the same address.
+        member: PeerId,
+    },
     /// The peer to add is already a voter.
     #[error("{0} already exists in current configuration")]
     AlreadyExists(PeerId),

@@ -7,12 +7,13 @@ use std::str::FromStr;
 use smallvec::SmallVec;
 use smol_str::SmolStr;
 
-use super::{ParseError, address_hint, text_conversions};
+use super::{ParseError, address_hint, text_conversions, trim_typed};
 
 /// A host and port, written `host:port`. Cheap to clone.
 ///
 /// Hosts are compared as strings and never resolved, so `localhost` differs from `127.0.0.1`. An
-/// IPv6 host includes its brackets.
+/// IPv6 host includes its brackets. Parsing ignores surrounding whitespace, and keeps the spelling
+/// of the host, because logs store it and other members compare it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Endpoint {
     host: SmolStr,
@@ -57,12 +58,30 @@ impl Endpoint {
     pub fn is_any(&self) -> bool {
         &*self.host == ANY_HOST && self.port == 0
     }
-}
 
-impl FromStr for Endpoint {
-    type Err = ParseError;
+    /// Returns whether both are spellings of one address: their hosts differ at most in case, or in
+    /// the notation of an IPv6 address.
+    #[doc(hidden)]
+    pub fn is_same_address(&self, other: &Self) -> bool {
+        let is_same_ipv6 = || self.ipv6().is_some_and(|address| Some(address) == other.ipv6());
+        self.port == other.port && (self.host.eq_ignore_ascii_case(&other.host) || is_same_ipv6())
+    }
 
-    fn from_str(text: &str) -> Result<Self, ParseError> {
+    /// Returns the spelling that `known` has for this address, or `self` if it has none. An exact
+    /// match takes precedence.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn spelled_as_in<'a>(&self, known: impl IntoIterator<Item = &'a Self>) -> Self {
+        let spellings = known.into_iter().filter(|other| self.is_same_address(other));
+        spellings.min_by_key(|other| *other != self).unwrap_or(self).clone()
+    }
+
+    fn ipv6(&self) -> Option<(Ipv6Addr, u32)> {
+        parse_ipv6(self.host.strip_prefix('[')?.strip_suffix(']')?)
+    }
+
+    /// Parses a stored address, of which every character is significant.
+    fn parse_exact(text: &str) -> Result<Self, ParseError> {
         let parts = Parts::split("endpoint", text)?;
         match *parts.rest {
             [port] => Ok(Self::new(parts.host, parts.parse_number(port)?)),
@@ -71,7 +90,15 @@ impl FromStr for Endpoint {
     }
 }
 
-text_conversions!(Endpoint, serde);
+impl FromStr for Endpoint {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        Self::parse_exact(trim_typed(text))
+    }
+}
+
+text_conversions!(Endpoint, serde = Self::parse_exact);
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -110,7 +137,7 @@ impl<'a> Parts<'a> {
         }
         let (host, rest) = match text.find(']') {
             Some(end) if text.starts_with('[') => {
-                if !is_ipv6(&text[1..end]) {
+                if parse_ipv6(&text[1..end]).is_none() {
                     return invalid("no IPv6 address in the brackets");
                 }
                 let (host, rest) = text.split_at(end + 1);
@@ -155,13 +182,14 @@ fn parse_error(kind: &'static str, text: &str, reason: &'static str) -> ParseErr
     }
 }
 
-/// Returns whether `text` is an IPv6 address with an optional numeric scope, as in `fe80::1%2`. An
-/// interface name as the scope (`%eth0`) is rejected, because it is only meaningful on one machine.
-fn is_ipv6(text: &str) -> bool {
+/// Parses an IPv6 address with an optional numeric scope, as in `fe80::1%2`. An interface name as
+/// the scope (`%eth0`) is rejected, because it is only meaningful on one machine.
+fn parse_ipv6(text: &str) -> Option<(Ipv6Addr, u32)> {
     let (address, scope) = text.split_once('%').unwrap_or((text, "0"));
-    address.parse::<Ipv6Addr>().is_ok()
-        && scope.bytes().all(|byte| byte.is_ascii_digit())
-        && scope.parse::<u32>().is_ok()
+    if !scope.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    Some((address.parse().ok()?, scope.parse().ok()?))
 }
 
 #[cfg(test)]

@@ -27,4 +27,4 @@ pub use peer_map::PeerMap;
 
 pub(crate) use address_hints::address_hint;
 pub(crate) use checksum::crc32;
-pub(crate) use parse::text_conversions;
+pub(crate) use parse::{text_conversions, trim_typed};

@@ -67,11 +67,20 @@ impl From<Infallible> for ParseError {
     }
 }
 
+/// Removes what surrounds a value that was pasted or read from a file: whitespace, and a byte order
+/// mark.
+pub(crate) fn trim_typed(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}').trim()
+}
+
 /// Implements `TryFrom<&str>`, `TryFrom<&String>` and `TryFrom<String>` for a type that implements
 /// `FromStr<Err = ParseError>`. With the argument `serde`, also implements `Serialize` and
-/// `Deserialize` using the type's string form.
+/// `Deserialize` using the type's string form, and the parser that follows `=` if there is one.
 macro_rules! text_conversions {
     ($type:ty, serde) => {
+        $crate::entity::text_conversions!($type, serde = str::parse::<Self>);
+    };
+    ($type:ty, serde = $parse:expr) => {
         $crate::entity::text_conversions!($type);
 
         impl serde::Serialize for $type {
@@ -83,7 +92,7 @@ macro_rules! text_conversions {
         impl<'de> serde::Deserialize<'de> for $type {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 let text = <String as serde::Deserialize>::deserialize(deserializer)?;
-                text.parse().map_err(serde::de::Error::custom)
+                $parse(&text).map_err(serde::de::Error::custom)
             }
         }
     };

@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use super::crc64::crc64;
 use super::endpoint::{ANY_HOST, Parts};
-use super::{Endpoint, ParseError, text_conversions};
+use super::{Endpoint, ParseError, text_conversions, trim_typed};
 
 /// Identifies a group member by endpoint and `idx`, and carries its election priority. Cheap to
 /// clone.
@@ -16,6 +16,7 @@ use super::{Endpoint, ParseError, text_conversions};
 ///
 /// The string form is `host:port`, `host:port:idx`, `host:port::priority` or
 /// `host:port:idx:priority`. The [empty](Self::empty) ID, `0.0.0.0:0`, represents "no member".
+/// Parsing ignores surrounding whitespace.
 ///
 /// # Examples
 ///
@@ -100,20 +101,23 @@ impl PeerId {
         // Each byte is one Latin-1 character. Convert at most one byte more than the length limit,
         // which is enough for the parser to reject oversized input.
         let head = &bytes[..bytes.len().min(Endpoint::MAX_TEXT_LEN + 1)];
-        head.iter().map(|byte| char::from(*byte)).collect::<String>().parse()
+        Self::parse_exact(&head.iter().map(|byte| char::from(*byte)).collect::<String>())
     }
-}
 
-impl From<Endpoint> for PeerId {
-    fn from(endpoint: Endpoint) -> Self {
-        Self::new(endpoint, 0, Self::PRIORITY_DISABLED)
+    /// Returns whether both are spellings of one ID; see [`Endpoint::is_same_address`].
+    #[doc(hidden)]
+    pub fn is_same_address(&self, other: &Self) -> bool {
+        self.idx == other.idx && self.endpoint.is_same_address(&other.endpoint)
     }
-}
 
-impl FromStr for PeerId {
-    type Err = ParseError;
-
-    fn from_str(text: &str) -> Result<Self, ParseError> {
+    /// Parses an ID from a message or a file. As in SOFAJRaft, leading whitespace belongs to the
+    /// host, and so to the checksum of an entry.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ParseError`] if `text` is not a peer ID.
+    #[doc(hidden)]
+    pub fn parse_exact(text: &str) -> Result<Self, ParseError> {
         if let Some(endpoint) = parse_plain_endpoint(text) {
             return Ok(endpoint.into());
         }
@@ -134,6 +138,20 @@ impl FromStr for PeerId {
     }
 }
 
+impl From<Endpoint> for PeerId {
+    fn from(endpoint: Endpoint) -> Self {
+        Self::new(endpoint, 0, Self::PRIORITY_DISABLED)
+    }
+}
+
+impl FromStr for PeerId {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        Self::parse_exact(trim_typed(text))
+    }
+}
+
 /// Parses the usual form `host:port`, which every request contains twice, several times faster than
 /// the general parser. Returns `None` for any other input.
 fn parse_plain_endpoint(text: &str) -> Option<Endpoint> {
@@ -144,7 +162,7 @@ fn parse_plain_endpoint(text: &str) -> Option<Endpoint> {
     is_plain.then(|| Endpoint::new(host, port))
 }
 
-text_conversions!(PeerId, serde);
+text_conversions!(PeerId, serde = Self::parse_exact);
 
 impl fmt::Display for PeerId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

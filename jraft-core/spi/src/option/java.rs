@@ -1,5 +1,5 @@
-//! Option name handling: `camelCase` and `snake_case`, SOFAJRaft options without an equivalent, and
-//! spelling suggestions.
+//! Option name handling: `camelCase`, `snake_case` and `kebab-case`, SOFAJRaft options without an
+//! equivalent, and spelling suggestions.
 
 /// SOFAJRaft options that are accepted and ignored, with the warning for each.
 pub(super) const WITHOUT_EFFECT: &[(&str, &str)] = &[
@@ -70,10 +70,15 @@ pub(super) fn find_message(
     list.iter().find(|(option, _)| *option == name).copied()
 }
 
-/// Converts a `camelCase` or `snake_case` name to `snake_case`. Returns `None` for mixed styles.
+/// Converts a name in any of the three styles to `snake_case`. Returns `None` for a mix of
+/// `camelCase` and `snake_case`. Seata mixes the other two, as in `max-append-bufferSize`.
 pub(super) fn snake_case(input: &str) -> Option<String> {
+    // This is the only option that Seata has renamed.
+    if input == "snapshot-interval" {
+        return Some("snapshot_interval_secs".to_owned());
+    }
     if !is_camel_case(input) {
-        return Some(input.to_owned());
+        return Some(input.replace('-', "_"));
     }
     let is_pure_camel_case =
         !input.contains('_') && !input.starts_with(|letter: char| letter.is_ascii_uppercase());
@@ -106,14 +111,15 @@ fn is_camel_case(input: &str) -> bool {
     input.contains(|letter: char| letter.is_ascii_uppercase())
 }
 
-/// Lowercases `input`, and puts an underscore before each word that began with a capital letter.
+/// Lowercases `input`, and puts an underscore before each word that began with a capital letter,
+/// and in place of each hyphen.
 fn insert_underscores(input: &str) -> String {
     let mut name = String::with_capacity(input.len() + 8);
     for letter in input.chars() {
         if letter.is_ascii_uppercase() && !name.is_empty() && !name.ends_with('_') {
             name.push('_');
         }
-        name.push(letter.to_ascii_lowercase());
+        name.push(if letter == '-' { '_' } else { letter.to_ascii_lowercase() });
     }
     name
 }

@@ -40,8 +40,8 @@ impl NodeOptions {
     /// Overrides options from a file in a self-describing serde format, such as TOML or JSON, and
     /// returns warnings for those that have no effect.
     ///
-    /// Names may be in `camelCase` or `snake_case`. Raft and runtime options may be at the top
-    /// level, or nested under `raft` (or `raftOptions`) and `runtime`.
+    /// Names may be in `camelCase`, `snake_case` or `kebab-case`. Raft and runtime options may be
+    /// at the top level, or nested under `raft` (or `raftOptions`) and `runtime`.
     ///
     /// # Errors
     ///
@@ -72,7 +72,7 @@ impl NodeOptions {
 
     /// Sets one option from a string, and returns a warning if the option has no effect.
     ///
-    /// `name` may be in `camelCase` or `snake_case`, with an optional section prefix:
+    /// `name` may be in `camelCase`, `snake_case` or `kebab-case`, with an optional section prefix:
     /// `maxEntriesSize` or `raft.max_entries_size`.
     ///
     /// # Errors
@@ -178,7 +178,7 @@ impl NodeOptions {
 impl Section {
     fn from_name(key: &str) -> Option<Self> {
         match key {
-            "raft" | "raft_options" | "raftOptions" => Some(Self::Raft),
+            "raft" | "raft_options" | "raftOptions" | "raft-options" => Some(Self::Raft),
             "runtime" => Some(Self::Runtime),
             _ => None,
         }

@@ -252,7 +252,8 @@ pub fn read_snapshot_meta(meta: &pb::SnapshotMeta) -> Result<ConfigurationEntry,
 }
 
 fn parse_members(texts: &[String]) -> Result<Vec<PeerId>, StorageError> {
-    let members: Result<Vec<PeerId>, _> = texts.iter().map(|text| text.parse()).collect();
+    let members: Result<Vec<PeerId>, _> =
+        texts.iter().map(|text| PeerId::parse_exact(text)).collect();
     members.map_err(|error| StorageError::Malformed(format!("invalid member: {error}")))
 }
 

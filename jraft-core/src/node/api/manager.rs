@@ -143,7 +143,7 @@ impl NodeManager {
     fn find_target(&self, request: &RaftRequest) -> Result<Option<Node>, Status> {
         let Some((group, peer)) = request.target() else { return Ok(None) };
         if let Some(peer) = peer {
-            let node = self.get(group, peer);
+            let node = self.get(group, peer).or_else(|| self.find_typed(request, group, peer));
             return node.map(Some).ok_or_else(|| self.unknown_peer_error(request, group, peer));
         }
         let mut nodes = self.nodes_of(group);
@@ -156,6 +156,15 @@ impl NodeManager {
                 Err(Status::new(RaftError::EINVAL, text))
             }
         }
+    }
+
+    /// Returns the node whose ID an operator has spelled as `peer`. The requests of the protocol
+    /// need the exact ID, because one node must not count as two members.
+    fn find_typed(&self, request: &RaftRequest, group: &GroupId, peer: &PeerId) -> Option<Node> {
+        if !matches!(request, RaftRequest::Cli(_) | RaftRequest::GetLeader(_)) {
+            return None;
+        }
+        self.nodes_of(group).into_iter().find(|node| node.id().is_same_address(peer))
     }
 }
 
