@@ -35,6 +35,7 @@ pub use crate::backup::{
     target::Part,
 };
 use crate::client::{Client, GroupClient};
+pub use crate::command::sql::MAX_SCRIPT_BYTES;
 use crate::node::NodeManager;
 pub use crate::service::admin::backup::Replica;
 pub use crate::state_machine::DATABASE_FILE;

@@ -28,8 +28,8 @@ pub fn parse_members(text: &str) -> Result<Configuration, ParseError> {
 /// Command-line arguments that set node options.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Settings {
-    /// Read options from a TOML file. Names are camelCase (as in SOFAJRaft) or snake_case, at the
-    /// top level or in the tables `raft` and `rpc`
+    /// Read options from a TOML file. Names are camelCase (as in SOFAJRaft), snake_case or
+    /// kebab-case, at the top level or in the tables `raft` and `runtime`
     #[arg(long, value_name = "FILE.toml")]
     pub options: Option<PathBuf>,
     /// Set one option, overriding the file; may be repeated
@@ -94,7 +94,9 @@ impl Settings {
 
 fn merge_file(options: &mut NodeOptions, path: &Path) -> Result<(), SettingsError> {
     let invalid = |reason: String| SettingsError::File(path.to_owned(), reason);
-    let text = fs_err::read_to_string(path).map_err(SettingsError::Read)?;
+    let bytes = fs_err::read(path).map_err(SettingsError::Read)?;
+    // A malformed character is either in a comment, or makes a name or a value invalid.
+    let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
     let toml = toml::Deserializer::parse(&text).map_err(|error| invalid(error.to_string()))?;
     options.merge(toml).map_err(|error| invalid(error.to_string()))?;
     Ok(())
@@ -120,6 +122,8 @@ pub fn write_banner(options: &NodeOptions, out: &mut dyn Write) -> io::Result<()
 
 #[cfg(test)]
 mod tests {
+    use jraft_test_support::files::{UTF8_BOM, utf16_with_bom};
+
     use super::*;
 
     fn settings(file: Option<&Path>, set: &[&str]) -> Settings {
@@ -144,6 +148,23 @@ mod tests {
         assert_eq!(options.election_timeout_ms, 300);
         assert_eq!(options.raft.max_replicator_inflight_msgs, 8);
         assert_eq!(options.raft.max_entries_size, 9);
+    }
+
+    #[test]
+    fn file_may_have_a_byte_order_mark() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("node.toml");
+        let read = |bytes: &[u8]| {
+            std::fs::write(&file, bytes).unwrap();
+            settings(Some(&file), &[]).apply_to(NodeOptions::default())
+        };
+        let text = "electionTimeoutMs = 300\r\n";
+        for bytes in [[UTF8_BOM, text.as_bytes()].concat(), utf16_with_bom(text)] {
+            assert_eq!(read(&bytes).unwrap().election_timeout_ms, 300);
+        }
+        // A comment in Latin-1 does no harm.
+        assert_eq!(read(b"electionTimeoutMs = 300 # Zo\xeb").unwrap().election_timeout_ms, 300);
+        assert!(read(b"electionTimeoutMs = 3\xeb00").is_err());
     }
 
     #[test]

@@ -135,7 +135,7 @@ impl Admin {
     }
 
     pub(crate) fn is_in_peers(&self, process: &Endpoint) -> bool {
-        endpoints(&self.peers).contains(process)
+        endpoints(&self.peers).iter().any(|typed| typed.is_same_address(process))
     }
 
     /// Adds to `output` which groups `inventory` may lack.

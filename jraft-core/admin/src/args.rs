@@ -14,6 +14,7 @@ use jraft_core::{Configuration, GroupId, PeerId, Runtime};
 use crate::admin::GroupChoice;
 use crate::cluster::ClusterCommand;
 use crate::paths::local_path;
+use crate::typed::parse_duration;
 
 /// How long `reset-peers` waits for a leader. A member with priority 0 campaigns only after about
 /// ten election timeouts.
@@ -334,7 +335,7 @@ pub(crate) struct WhyArgs {
     pub(crate) last: usize,
     /// Explain all leader changes in this period, such as 90s, 15m, 12h or 7d
     #[arg(long, value_name = "DURATION", conflicts_with = "last")]
-    #[arg(value_parser = humantime::parse_duration)]
+    #[arg(value_parser = parse_duration)]
     pub(crate) since: Option<Duration>,
     /// Print the flight recorder events of one group in causal order
     #[arg(long)]
@@ -373,10 +374,9 @@ fn explain_error(error: clap::Error) -> clap::Error {
     }
 }
 
-/// Parses a number of seconds, or a duration with a unit.
 fn parse_wait(text: &str) -> Result<Duration, &'static str> {
-    let time = text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text));
-    time.ok()
+    parse_duration(text)
+        .ok()
         .filter(|time| !time.is_zero() && *time <= MAX_WAIT)
         .ok_or("expected 1 to 86400 seconds, or a duration such as 10m")
 }

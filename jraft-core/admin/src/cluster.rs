@@ -7,13 +7,14 @@ use indicatif::ProgressBar;
 use jraft_cluster::Error;
 use jraft_cluster::admin::{Admin, InitOptions, Recovery, RestoreOptions};
 use jraft_cluster::placement::Group;
-use jraft_core::members::Endpoint;
+use jraft_core::members::{Endpoint, ParseError};
 use jraft_core::{RaftError, Status};
 use serde_json::json;
 
 use crate::backup::{WITHOUT_QUORUM, back_up_cluster, cluster_output};
 use crate::output::{Failure, Output, confirm, count_of, join};
 use crate::paths::local_path;
+use crate::typed::{List, parse_duration};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
@@ -39,8 +40,8 @@ pub(crate) enum ClusterCommand {
     /// if the other machines have no room for the replicas.
     Drain {
         /// Raft addresses, as `status` shows them
-        #[arg(required = true, value_delimiter = ',')]
-        machines: Vec<Endpoint>,
+        #[arg(required = true, value_parser = parse_addresses)]
+        machines: Vec<List<Endpoint>>,
         /// Keep these machines, whose drain has started. They get replicas again
         #[arg(long)]
         cancel: bool,
@@ -88,9 +89,9 @@ pub(crate) enum ClusterCommand {
         #[arg(value_parser = local_path())]
         dir: PathBuf,
         /// The old and the new Raft address of EVERY machine, even if they are equal
-        #[arg(required = true, value_name = "OLD=NEW", value_delimiter = ',')]
-        #[arg(value_parser = parse_address_pair)]
-        mapping: Vec<(Endpoint, Endpoint)>,
+        #[arg(required = true, value_name = "OLD=NEW")]
+        #[arg(value_parser = |text: &str| List::parse(text, parse_address_pair))]
+        mapping: Vec<List<(Endpoint, Endpoint)>>,
     },
     /// Continue without machines that are lost for good. Unsafe: acknowledged writes may be lost
     ///
@@ -102,8 +103,8 @@ pub(crate) enum ClusterCommand {
     /// data of an old machine: `backup --from` does that without a change.
     Recover {
         /// The Raft addresses of the LOST machines. Omit those that run again with empty disks
-        #[arg(value_delimiter = ',')]
-        lost: Vec<Endpoint>,
+        #[arg(value_parser = parse_addresses)]
+        lost: Vec<List<Endpoint>>,
         /// Only show what would be done
         #[arg(long, conflicts_with = "yes")]
         dry_run: bool,
@@ -138,6 +139,10 @@ The change completes once ALL machines run, and loses no acknowledged write. Unt
 If a machine or its disk is lost, map it too, and name its new address in `cluster recover`.
 
 Never use this on a copy of a cluster that still exists: restore a backup instead.";
+
+fn parse_addresses(text: &str) -> Result<List<Endpoint>, ParseError> {
+    List::parse(text, str::parse)
+}
 
 fn parse_address_pair(text: &str) -> Result<(Endpoint, Endpoint), jraft_cluster::BoxError> {
     let (old, new) = text.split_once('=').ok_or("expected OLD=NEW, such as a:8081=x:8081")?;
@@ -206,10 +211,10 @@ impl std::str::FromStr for ReplaceAfter {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match humantime::parse_duration(text) {
+        match parse_duration(text) {
             Ok(time) => Ok(Self { time: Some(time) }),
-            Err(_) if text == "never" => Ok(Self { time: None }),
-            Err(_) => Err("expected a duration such as 10m, or `never`"),
+            Err(_) if text.trim().eq_ignore_ascii_case("never") => Ok(Self { time: None }),
+            Err(_) => Err("expected a number of seconds, a duration such as 10m, or `never`"),
         }
     }
 }
@@ -241,7 +246,9 @@ impl ClusterCommand {
                 }
             }
             Self::Status => unreachable!("`Admin::run` handles it"),
-            Self::Drain { machines, cancel } => drain(&admin, machines, *cancel).await,
+            Self::Drain { machines, cancel } => {
+                drain(&admin, &List::concat(machines), *cancel).await
+            }
             Self::ReplaceAfter { time: ReplaceAfter { time } } => {
                 admin.set_replace_after(*time).await?;
                 Ok(Output::new(format_replacement(*time), json!({ "replace_after": time })))
@@ -253,10 +260,10 @@ impl ClusterCommand {
                 Ok(cluster_output("restored", &admin.restore(dir, options.options()).await?))
             }
             Self::Readdress { dir, mapping } => {
-                Ok(readdress_output(dir, &admin.readdress(dir, mapping).await?))
+                Ok(readdress_output(dir, &admin.readdress(dir, &List::concat(mapping)).await?))
             }
             Self::Recover { lost, dry_run, discard_unreadable, yes } => {
-                let plan = admin.plan_recovery(lost).await?;
+                let plan = admin.plan_recovery(&List::concat(lost)).await?;
                 if *dry_run {
                     return Ok(Output::new(format_recovery(&plan), json!(plan)));
                 }

@@ -13,12 +13,14 @@ mod output;
 mod paths;
 mod progress;
 mod reset;
+mod script;
 mod snapshot;
 mod sql;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 mod status;
 mod top;
+mod typed;
 mod why;
 
 use std::io;
@@ -32,8 +34,8 @@ use output::{EXIT_UNKNOWN, Failure, Output, print};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let args = Args::parse_or_exit();
-    let result = run(&args).await;
+    let mut args = Args::parse_or_exit();
+    let result = run(&mut args).await;
     // Write whole lines, so that they do not interleave with the output of other processes that
     // share stderr.
     let mut err = io::LineWriter::new(io::stderr());
@@ -45,7 +47,7 @@ async fn main() -> ExitCode {
 }
 
 /// Runs the command. Shows a progress bar if standard error is a terminal.
-async fn run(args: &Args) -> Result<Output, Failure> {
+async fn run(args: &mut Args) -> Result<Output, Failure> {
     let runtime = args.runtime()?;
     let bar = progress::new_bar();
     let updated_bar = bar.clone();
@@ -67,6 +69,7 @@ async fn run(args: &Args) -> Result<Output, Failure> {
     if let Some(choice) = &args.group {
         admin.select_group(choice).await?;
     }
+    admin.respell(&mut args.command).await;
     let result = admin.run(&args.command, &bar).await;
     bar.finish_and_clear();
     result

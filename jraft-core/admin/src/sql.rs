@@ -1,8 +1,10 @@
 //! The command `sql`.
 
 use std::fmt::Write;
-use std::io::{self, IsTerminal, Read};
+use std::fs::File;
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use indicatif::ProgressBar;
 use jraft_core::GroupId;
@@ -12,13 +14,13 @@ use serde_json::{Value, json};
 use crate::admin::Admin;
 use crate::output::{Failure, Output, align, count_of};
 use crate::progress;
-
-/// No more of a script is read. The library rejects one of this size.
-const MAX_INPUT_BYTES: u64 = 2 << 20;
+use crate::script::{self, ReadError};
+use crate::typed::parse_duration;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct SqlArgs {
-    /// The statements, separated by semicolons [default: read them from standard input]
+    /// The statements, separated by semicolons, of at most 1,000,000 bytes [default: read them
+    /// from standard input]
     #[arg(value_name = "SQL", allow_hyphen_values = true, value_parser = parse_script)]
     script: Option<String>,
     /// Read the statements from this file, or with `-` from standard input
@@ -27,30 +29,24 @@ pub(crate) struct SqlArgs {
     /// Allow the statements to write. They take effect together, or not at all
     #[arg(long)]
     write: bool,
-    /// Stop the statements after this time, such as 500ms or 5m. A write delays all commands
-    #[arg(long, value_name = "TIME", default_value = "10s")]
-    time_limit: humantime::Duration,
+    /// Stop the statements after this time, such as 60, 500ms or 5m. A write delays all commands
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    time_limit: Duration,
 }
 
 impl SqlArgs {
-    fn read_script(&self) -> Result<String, Failure> {
-        let script = match (&self.script, self.file.as_ref().filter(|path| *path != Path::new("-")))
-        {
-            (Some(script), _) => script.clone(),
-            (None, Some(path)) => {
-                std::fs::File::open(path).and_then(read_text).map_err(|error| {
-                    Failure::invalid(format!("cannot read {}: {error}", path.display()))
-                })?
-            }
-            (None, None) if io::stdin().is_terminal() => String::new(),
-            (None, None) => read_text(io::stdin())
-                .map_err(|error| Failure::invalid(format!("cannot read the input: {error}")))?,
-        };
-        if script.trim().is_empty() {
-            let message = "there is no SQL: pass it as an argument, with `--file`, or in a pipe";
-            return Err(Failure::invalid(message));
+    /// Returns the file to read, or `None` for standard input.
+    fn path(&self) -> Option<&Path> {
+        self.file.as_deref().filter(|path| *path != Path::new("-"))
+    }
+
+    fn read_script(&self) -> Result<String, ReadError> {
+        match (&self.script, self.path()) {
+            (Some(script), _) => Ok(script.clone()),
+            (None, Some(path)) => script::read(File::open(path)?),
+            (None, None) if io::stdin().is_terminal() => Ok(String::new()),
+            (None, None) => script::read(io::stdin()),
         }
-        Ok(script)
     }
 }
 
@@ -67,14 +63,6 @@ fn parse_script(text: &str) -> Result<String, &'static str> {
     Ok(text.to_owned())
 }
 
-fn read_text(input: impl Read) -> io::Result<String> {
-    let text = io::read_to_string(input.take(MAX_INPUT_BYTES))?;
-    if text.len() as u64 == MAX_INPUT_BYTES {
-        return Err(io::Error::other("a script may have at most 1,000,000 bytes"));
-    }
-    Ok(text)
-}
-
 impl Admin {
     pub(crate) async fn sql(
         &self,
@@ -82,8 +70,12 @@ impl Admin {
         args: &SqlArgs,
         bar: &ProgressBar,
     ) -> Result<Output, Failure> {
-        let script = args.read_script()?;
-        let time_limit = args.time_limit.into();
+        let script = match args.read_script() {
+            Ok(script) if script.trim().is_empty() => return Err(Failure::invalid(NO_SQL)),
+            Ok(script) => script,
+            Err(error) => return Err(self.explain_read_error(group, args.path(), &error).await),
+        };
+        let time_limit = args.time_limit;
         progress::animate(bar, "{spinner} running for {elapsed}");
 
         if !args.write {
@@ -96,6 +88,21 @@ impl Admin {
             Err(error) => Err(Failure::from(error)
                 .hint("Check with a query whether it took effect, before you run it again.")),
         }
+    }
+
+    async fn explain_read_error(
+        &self,
+        group: &GroupId,
+        path: Option<&Path>,
+        error: &ReadError,
+    ) -> Failure {
+        let source = path.map_or_else(|| "the input".into(), Path::to_string_lossy);
+        let failure = Failure::invalid(format!("cannot read {source}: {error}"));
+        let ReadError::TooLarge(encoding) = error else { return failure };
+        if self.selects_shards().await.unwrap_or(false) {
+            return failure.hint("Split it into several scripts, each of which is a transaction.");
+        }
+        failure.hint(script::describe_bulk_load(&self.peers, group, path, encoding))
     }
 }
 
@@ -167,6 +174,8 @@ fn hex(bytes: &[u8]) -> String {
     text
 }
 
+const NO_SQL: &str = "there is no SQL: pass it as an argument, with `--file`, or in a pipe";
+
 pub(crate) const HELP: &str = "\
 Query or correct the SQLite database of a group or a shard
 
@@ -176,7 +185,7 @@ Queries are linearizable, and those of one script see the same data:
   jraft-admin $PEERS -g 3 sql --json 'SELECT count(*) FROM notes'    # shard 3 of a cluster
 
 With --write, the script runs like one command of the application. It takes effect on all members
-or on none, and the leader logs it with the name in your certificate:
+or on none, and the leader logs your address and the name in your certificate, but not the script:
 
   jraft-admin $PEERS -g notes sql --write \"UPDATE notes SET text = '' WHERE id = 7\"
   jraft-admin $PEERS -g notes sql --write --time-limit 5m 'REINDEX notes_by_day'
@@ -185,6 +194,10 @@ or on none, and the leader logs it with the name in your certificate:
 A write bypasses the checks in the application's code, and in a cluster, the choice of a shard by
 key. It is accepted even while the disks are almost full. The exit status is 0 if it has taken
 effect, 1 if nothing has changed, and 3 if that is unknown.
+
+A script may have 1,000,000 bytes. For a larger one, the error shows how to load it through a backup.
+A file is in UTF-8, or in UTF-16 with a byte order mark. It can be the output of `.dump` in sqlite3,
+unless that has virtual tables. A script with a BEGIN but no COMMIT is rejected as incomplete.
 
 With TLS, this command needs an admin certificate. The option `disable_sql` turns it off. A result
 may have about 1 MiB, or 63 KiB for a write. In JSON, a blob is {\"hex\": \"00ff\"}.";

@@ -93,8 +93,9 @@ impl Evidence {
                 Failure::rejected(Status::new(RaftError::ENOENT, message))
             })?;
             let mut skipped_lines = 0;
-            for line in bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-                match serde_json::from_slice(line) {
+            let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+            for line in text.lines().filter(|line| !line.trim().is_empty()) {
+                match serde_json::from_str(line) {
                     Ok(record) => evidence.groups.entry(String::new()).or_default().push(record),
                     Err(_) => skipped_lines += 1,
                 }

@@ -8,6 +8,7 @@
 //! [`World`]: jraft_tests::world::World
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod addresses;
 mod all_groups;
 mod one_group;
 #[cfg(feature = "sqlite")]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use jraft_core::{App, AppHandle, ApplyContext, ApplyError, RaftGroupService, StoredApp, block_on};
 use jraft_db::rows::{Rows, Transaction};
-use jraft_test_support::files::member_dir;
+use jraft_test_support::files::{member_dir, utf16_with_bom};
 use jraft_test_support::process;
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::programs::free_addresses;
@@ -563,7 +563,7 @@ fn admin_tool_explains_leader_changes() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("x.jsonl");
     let run_why = |text: &str| {
-        std::fs::write(&file, text).unwrap();
+        std::fs::write(&file, utf16_with_bom(&text.replace('\n', "\r\n"))).unwrap();
         admin.run(&["why", "--file", file.to_str().unwrap()])
     };
     let (exit, text, _) = run_why(&format!("{}\n\n{}", lines.join("\n"), &lines[0][..20]));

@@ -2,6 +2,8 @@
 
 use jraft_core::{ApplyContext, ApplyError, RaftGroupService, StoredApp, block_on};
 use jraft_db::sqlite::{Sqlite, Transaction, rusqlite};
+use jraft_test_support::files::{UTF8_BOM, utf16_with_bom};
+use jraft_test_support::logs::Messages;
 use jraft_test_support::process;
 use jraft_tests::tls::{Certificates, runtime_in};
 use jraft_tests::world::World;
@@ -34,7 +36,9 @@ fn only_admin_runs_sql_and_writes_only_with_flag() {
     let files = certificates.issue("member").members(["member"]).admins(["operator"]);
     drop(certificates.issue("operator"));
     let builder = RaftGroupService::builder("notes", &*me).initial_conf(&*me).data_dir(dir.path());
-    let member = block_on(builder.runtime(&runtime_in(&world, files)).start_stored(Notes)).unwrap();
+    let log = Messages::default();
+    let builder = builder.runtime(&runtime_in(&world, files)).logger(log.logger());
+    let member = block_on(builder.start_stored(Notes)).unwrap();
     block_on(member.handle().propose(())).unwrap();
 
     let run = |name: &str, arguments: &[&str]| {
@@ -65,6 +69,9 @@ fn only_admin_runs_sql_and_writes_only_with_flag() {
     let write = run("operator", &["sql", "--write", "--file", script.to_str().unwrap()]);
     assert_eq!(write, (0, "changed 3 rows\n".to_owned()));
 
+    let audit = log.containing("writes with SQL").pop().unwrap();
+    assert!(audit.starts_with("127.0.0.1 (") && audit.contains("operator"), "{audit}");
+
     let table = "id  text\n 9  a\\n\\u{1b}\n10  x'00ff'\n11  NULL\n(3 rows)\n";
     assert_eq!(run("operator", &["sql", "SELECT * FROM notes"]), (0, table.to_owned()));
     let (_, text) = run("operator", &["sql", "--json", "SELECT * FROM notes"]);
@@ -74,5 +81,46 @@ fn only_admin_runs_sql_and_writes_only_with_flag() {
 
     let (_, status) = run("operator", &["status"]);
     assert!(status.contains(&format!("SQLite {}", rusqlite::version())), "{status}");
+    block_on(member.shutdown()).unwrap();
+}
+
+#[test]
+fn script_gives_the_same_result_however_it_was_saved() {
+    let world = World::with_tcp();
+    let dir = tempfile::tempdir().unwrap();
+    let [me] = world.addresses();
+    let builder = RaftGroupService::builder("notes", &*me).initial_conf(&*me).data_dir(dir.path());
+    let runtime = world.runtime().build().unwrap();
+    let member = block_on(builder.runtime(&runtime).start_stored(Notes)).unwrap();
+    block_on(member.handle().propose(())).unwrap();
+
+    let file = dir.path().join("my script.sql");
+    let run = |bytes: &[u8], source: &str| {
+        std::fs::write(&file, bytes).unwrap();
+        let mut command = admin_command();
+        command.args([&me, "-g", "notes", "sql", "--write", "--file", source]).current_dir(&dir);
+        let output = command.stdin(std::fs::File::open(&file).unwrap()).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let script = "-- A comment\nSELECT 'Zoë\n' AS name;\n";
+    let windows = script.replace('\n', "\r\n");
+    let latin1: Vec<u8> = script.chars().map(|character| character as u8).collect();
+    for source in ["my script.sql", "-"] {
+        for bytes in [[UTF8_BOM, windows.as_bytes()].concat(), utf16_with_bom(&windows)] {
+            assert_eq!(run(&bytes, source), "name\nZoë\\n\n(1 row)\n\nchanged 0 rows\n");
+        }
+    }
+    for (bytes, expected) in [
+        (&latin1[..], "line 2 is not valid UTF-8"),
+        (&utf16_with_bom(script)[..9], "not valid UTF-16LE"),
+        (&utf16_with_bom("SELECT 1")[2..], "UTF-16 without a byte order mark"),
+        (b"SELECT 1; -- A comment\rSELECT 2;\r", "line 1 has a carriage return"),
+        ("é".repeat(500_001).as_bytes(), "load.sqlite < 'my script.sql'"),
+        ("€".repeat(2 << 20).as_bytes(), "sqlite-to-backup"),
+        (&utf16_with_bom(&"a".repeat(1_000_001)), "iconv"),
+    ] {
+        let text = run(bytes, "my script.sql");
+        assert!(text.starts_with("rejected") && text.contains(expected), "{expected}: {text}");
+    }
     block_on(member.shutdown()).unwrap();
 }

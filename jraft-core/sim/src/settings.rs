@@ -56,7 +56,8 @@ pub(crate) fn seeds() -> Option<Range<u64>> {
 }
 
 fn read_plan(path: &str) -> Result<Plan, String> {
-    let text = std::fs::read_to_string(path).map_err(|error| format!("{path}: {error}"))?;
+    let bytes = std::fs::read(path).map_err(|error| format!("{path}: {error}"))?;
+    let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
     text.parse().map_err(|error| format!("{path}: {error}"))
 }
 

@@ -9,7 +9,7 @@ use super::RequestId;
 use crate::state_machine::ApplyError;
 
 /// The maximum size of a script. It must fit into a request.
-pub(crate) const MAX_SCRIPT_BYTES: usize = 1_000_000;
+pub const MAX_SCRIPT_BYTES: usize = 1_000_000;
 /// The highest time limit of a script.
 pub(crate) const MAX_TIME_LIMIT: Duration = Duration::from_secs(3600);
 /// An upper bound for what a value or a row takes in MessagePack, without a text or a blob.

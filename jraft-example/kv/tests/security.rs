@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use jraft_core::{Runtime, TlsFiles, block_on};
 use jraft_test_support::certificates::{Authority, certificate_params, write_tls_files};
+use jraft_test_support::files::{UTF8_BOM, utf16_with_bom};
 use jraft_test_support::process::run;
 use redis::cluster::ClusterClient;
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
@@ -40,7 +41,7 @@ fn tls_runtime(dir: &Path, issuer: &Authority, trusted: &str) -> Runtime {
 #[test]
 fn client_can_do_nothing_until_it_authenticates() {
     let mut cluster = Cluster::new(1, 1, &[]);
-    let file = password_file(cluster.dir.path(), "secret\n");
+    let file = password_file(cluster.dir.path(), "\u{feff}secret \r\n  \r\n");
     cluster[0].add_args(&["--password-file", &file]);
     cluster.start_all();
     for (login, reply) in [
@@ -105,6 +106,34 @@ fn serve_rejects_unprotected_addresses() {
         assert!(!output.status.success() && stderr.contains(expected), "{listen} {raft}: {stderr}");
     }
     assert!(!dir.path().join("data").exists());
+}
+
+#[test]
+fn serve_names_the_cause_if_it_cannot_use_a_file() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(tls_args(&dir.path().join("tls"), &Authority::new("ours"), ""));
+    let certificate = fs::read(dir.path().join("tls/own.pem")).unwrap();
+    let der = CertificateDer::from_pem_slice(&certificate).unwrap();
+    let encrypted = b"-----BEGIN ENCRYPTED PRIVATE KEY-----\n-----END ENCRYPTED PRIVATE KEY-----\n";
+    let password = "--password-file=file";
+    let chain = "--listen-cert=file --listen-key=tls/own.key";
+    let key = "--listen-cert=tls/own.pem --listen-key=file";
+    for (args, bytes, expected) in [
+        (password, &b"# Production\nsecret\n"[..], "file must have one line"),
+        (password, b"s\0e\0", "control character"),
+        (password, b"s\xe9cret", "file is not valid UTF-8"),
+        (password, &utf16_with_bom(" \r\n"), "must have 1 to 512 bytes"),
+        (chain, &der, "openssl x509 -inform DER"),
+        (key, encrypted, "is encrypted"),
+        (key, &certificate, "file has no private key"),
+    ] {
+        fs::write(dir.path().join("file"), bytes).unwrap();
+        let mut command = program();
+        command.current_dir(&dir).args(["serve", "--exit-on-eof", "--data=data"]);
+        command.args(["--listen=127.0.0.1:1", "--raft=127.0.0.1:0"]);
+        let stderr = String::from_utf8(run(command.args(args.split(' '))).stderr).unwrap();
+        assert!(stderr.contains(expected), "{expected}: {stderr}");
+    }
 }
 
 #[test]
@@ -178,6 +207,13 @@ fn port_for_clients_serves_tls_only() {
     let (mut cluster, ca) = (Cluster::new(1, 1, &[]), Authority::new("ours"));
     let args = tls_args(&cluster.dir.path().join("tls"), &ca, "");
     cluster[0].args.extend(args[..2].iter().map(|it| it.replacen("--", "--listen-", 1)));
+    // Windows tools have saved both files, and `cat` has appended the certificate to a comment.
+    let [certificate, key] =
+        ["tls/own.pem", "tls/own.key"].map(|name| cluster.dir.path().join(name));
+    let chain = [b"# Clients\n", UTF8_BOM, &fs::read(&certificate).unwrap()].concat();
+    fs::write(&certificate, chain).unwrap();
+    let key_text = fs::read_to_string(&key).unwrap();
+    fs::write(&key, utf16_with_bom(&key_text.replace('\n', "\r\n"))).unwrap();
     cluster.start_all();
     assert!(!read_until_closed(send_raw(&cluster[0], "PING\r\nQUIT\r\n")).contains("PONG"));
 

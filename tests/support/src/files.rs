@@ -40,3 +40,11 @@ pub fn copy_dir(from: &Path, to: &Path) {
         }
     }
 }
+
+/// The byte order mark with which some editors start a file in UTF-8.
+pub const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
+
+/// Encodes `text` as the `>` of Windows PowerShell does.
+pub fn utf16_with_bom(text: &str) -> Vec<u8> {
+    "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect()
+}

@@ -40,7 +40,8 @@ pub(super) struct ServeArgs {
     /// place of 0.0.0.0]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     advertise: Option<Endpoint>,
-    /// File with the password for clients, which should be the same on all machines
+    /// File with the password for clients, which should be the same on all machines. Whitespace
+    /// around it is ignored
     #[arg(long, value_name = "FILE", env = "JRAFT_KV_PASSWORD_FILE")]
     password_file: Option<PathBuf>,
     /// Require TLS on the port for clients, with this certificate (PEM). A new file takes effect
@@ -122,12 +123,21 @@ impl ServeArgs {
 
     fn read_password(&self) -> Result<Option<String>> {
         let Some(path) = &self.password_file else { return Ok(None) };
-        let text = fs_err::read_to_string(path)?;
-        let password = text.trim_end_matches(['\r', '\n']);
-        if !(1..=512).contains(&password.len()) {
-            return Err("the password must have 1 to 512 bytes".into());
-        }
-        Ok(Some(password.to_owned()))
+        let bytes = fs_err::read(path)?;
+        let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+        let password = text.trim();
+        let problem = if is_malformed {
+            format!("is not valid {}", encoding.name())
+        } else if password.contains(['\r', '\n']) {
+            "must have one line, with only the password".to_owned()
+        } else if password.contains(char::is_control) {
+            "has a control character: save it as plain text in UTF-8".to_owned()
+        } else if !(1..=512).contains(&password.len()) {
+            "must have 1 to 512 bytes".to_owned()
+        } else {
+            return Ok(Some(password.to_owned()));
+        };
+        Err(format!("the password file {} {problem}", path.display()).into())
     }
 }
 

@@ -49,13 +49,35 @@ fn load(certificate: &Path, key: &Path) -> Result<TlsAcceptor> {
     if !graviola::util::is_cpu_supported() {
         return Err("this CPU lacks the instructions for TLS".into());
     }
-    let chain_pem = fs_err::read(certificate)?;
-    let key_pem = fs_err::read(key)?;
-    build_acceptor(&chain_pem, &key_pem).map_err(|error| {
+    let chain_pem = read_pem(certificate, "certificate", "x509")?;
+    let key_pem = read_pem(key, "private key", "pkey")?;
+    if key_pem.contains("ENCRYPTED PRIVATE KEY-") || key_pem.contains("Proc-Type: 4,ENCRYPTED") {
+        let key = key.display();
+        return Err(format!("{key} is encrypted: decrypt it with `openssl pkey -in {key}`").into());
+    }
+    build_acceptor(chain_pem.as_bytes(), key_pem.as_bytes()).map_err(|error| {
         let certificate = certificate.display();
         let key = key.display();
         format!("{certificate} is no certificate with the key {key}: {error}").into()
     })
+}
+
+/// Reads a file that must have a section of `kind`, which the OpenSSL command `converter` handles.
+fn read_pem(path: &Path, kind: &str, converter: &str) -> Result<String> {
+    let bytes = fs_err::read(path)?;
+    let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+    if !text.contains(&format!("{}-----", kind.to_uppercase())) {
+        let path = path.display();
+        return Err(format!(
+            "{path} has no {kind} in PEM. Convert DER with `openssl {converter} -inform DER -in \
+             {path}`, and PKCS#12 with `openssl pkcs12 -noenc -in {path}`"
+        )
+        .into());
+    }
+    // The parser skips a section that is indented, or that follows the byte order mark or the
+    // unterminated last line of a concatenated file.
+    let text = text.replace('\u{feff}', "").replace("-----BEGIN", "\n-----BEGIN");
+    Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
 }
 
 fn build_acceptor(chain_pem: &[u8], key_pem: &[u8]) -> Result<TlsAcceptor> {
