@@ -18,8 +18,8 @@ fuzz_target!(|message: &[u8]| {
         pb::AppendEntriesRequest::decode(message).expect("prost must accept the message");
 
     assert_eq!(actual.group, expected.group_id().parse().unwrap());
-    assert_eq!(actual.server, expected.server_id().parse().unwrap());
-    assert_eq!(actual.peer, expected.peer_id().parse().unwrap());
+    assert_eq!(actual.server, PeerId::parse_exact(expected.server_id()).unwrap());
+    assert_eq!(actual.peer, PeerId::parse_exact(expected.peer_id()).unwrap());
     assert_eq!(Some(actual.term.0.cast_signed()), expected.term);
     assert_eq!(Some(actual.prev.term.0.cast_signed()), expected.prev_log_term);
     assert_eq!(Some(actual.prev.index.0.cast_signed()), expected.prev_log_index);
@@ -64,7 +64,7 @@ fn compare_entry(entry: &LogEntry, meta: &pb::EntryMeta) {
     assert_eq!(entry.checksum.map(u64::cast_signed), meta.checksum);
     let conf = entry.conf.as_deref().cloned().unwrap_or_default();
     let parse = |peers: &[String]| -> Vec<PeerId> {
-        peers.iter().map(|peer| peer.parse().unwrap()).collect()
+        peers.iter().map(|peer| PeerId::parse_exact(peer).unwrap()).collect()
     };
     assert_eq!(conf.peers, parse(&meta.peers));
     assert_eq!(conf.old_peers, parse(&meta.old_peers));

@@ -70,7 +70,7 @@ impl From<Infallible> for ParseError {
 /// Removes what surrounds a value that was pasted or read from a file: whitespace, and a byte order
 /// mark.
 pub(crate) fn trim_typed(text: &str) -> &str {
-    text.trim_start_matches('\u{feff}').trim()
+    text.trim_matches(|character: char| character.is_whitespace() || character == '\u{feff}')
 }
 
 /// Implements `TryFrom<&str>`, `TryFrom<&String>` and `TryFrom<String>` for a type that implements
