@@ -718,7 +718,10 @@ fn with_runtime_options(
 const WILDCARD_HOSTS: [&str; 3] = ["", "0.0.0.0", "[::]"];
 
 fn is_wildcard(peer: &PeerId) -> bool {
-    WILDCARD_HOSTS.contains(&peer.endpoint().host())
+    let address = peer.endpoint();
+    WILDCARD_HOSTS
+        .into_iter()
+        .any(|host| Endpoint::new(host, address.port()).is_same_address(address))
 }
 
 /// Checks that `me` is a usable address and is consistent with the initial configuration.
