@@ -21,6 +21,7 @@ use crate::command::sql::{
 use crate::command::{MAX_REPLY_LEN, RequestId, RequestKey, Requirements, envelope_header};
 use crate::error::Error;
 use crate::service::admin::codec::{MAX_BODY_BYTES, decode, encode};
+use crate::service::admin::describe_sender;
 use crate::service::{RaftGroupService, StartError};
 use crate::state_machine::ApplyError;
 
@@ -147,15 +148,6 @@ async fn write<A: StoredApp>(
         Err(error) => Ok(SqlResponse::Unknown(error.into())),
     };
     (response, index)
-}
-
-/// Returns the sender's host and the names in its certificate, as in the log of admin requests.
-fn describe_sender(request: &UserRequest) -> String {
-    let host = request.host.as_deref().unwrap_or("an admin client");
-    match &request.identity {
-        Some(identity) => format!("{host} ({identity})"),
-        None => host.to_owned(),
-    }
 }
 
 fn describe(response: &Result<SqlResponse, Status>) -> String {

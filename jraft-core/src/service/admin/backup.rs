@@ -18,6 +18,7 @@ use jraft_spi::{GroupId, RaftError, Status, Term};
 use serde::{Deserialize, Serialize};
 
 use super::codec::{MAX_BODY_BYTES, decode};
+use super::describe_sender;
 use crate::node::{ListedTransfer, Node, NodeManager, Spills};
 use crate::sync::Mutex;
 use crate::worker::snapshot::export::Export;
@@ -109,7 +110,7 @@ impl UserProcessor for BackupProcessor {
     }
 
     fn handle(&self, request: UserRequest, reply: Replier) {
-        match decode(&request.body).and_then(|request| self.start(request)) {
+        match decode(&request.body).and_then(|step| self.start(step, &request)) {
             Ok((env, response)) => env.spawn_on_loop("backup", async move {
                 reply.send(response.await.map(|body| UserMessage::new(BACKUP_RPC, body)));
             }),
@@ -123,7 +124,11 @@ impl BackupProcessor {
         Self { nodes, sessions: Arc::default() }
     }
 
-    fn start(&self, BackupRequest { id, step }: BackupRequest) -> Result<(Env, Response), Status> {
+    fn start(
+        &self,
+        BackupRequest { id, step }: BackupRequest,
+        request: &UserRequest,
+    ) -> Result<(Env, Response), Status> {
         let session = match &step {
             BackupStep::Hold { groups, .. } => self.open(id, groups)?,
             _ => self.sessions.lock().get(&id).cloned().ok_or_else(session_ended)?,
@@ -131,7 +136,10 @@ impl BackupProcessor {
         let env = session.env.clone();
         *session.renewed_at.lock() = env.clock.now();
         let response: Response = match step {
-            BackupStep::Hold { time, restarts, .. } => Box::pin(session.hold(time, restarts)),
+            BackupStep::Hold { time, restarts, .. } => {
+                slog::info!(env.log, "{} takes a backup", describe_sender(request));
+                Box::pin(session.hold(time, restarts))
+            }
             BackupStep::Confirm => Box::pin(session.confirm()),
             BackupStep::Read { group, offset } => Box::pin(session.read(group, offset)),
             BackupStep::Finish(group) => {

@@ -16,7 +16,7 @@ pub(crate) mod reports;
 
 use std::time::Duration;
 
-use jraft_spi::rpc::RpcError;
+use jraft_spi::rpc::{RpcError, UserRequest};
 use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -59,5 +59,14 @@ pub(crate) fn rpc_status(error: RpcError) -> Status {
         RpcError::Remote(status) => status,
         _ if error.is_not_sent() => Status::new(RaftError::EHOSTDOWN, error.to_string()),
         _ => Status::new(RaftError::ETIMEDOUT, error.to_string()),
+    }
+}
+
+/// Returns the sender's host and the names in its certificate, as in the log of admin requests.
+pub(crate) fn describe_sender(request: &UserRequest) -> String {
+    let host = request.host.as_deref().unwrap_or("an admin client");
+    match &request.identity {
+        Some(identity) => format!("{host} ({identity})"),
+        None => host.to_owned(),
     }
 }
