@@ -109,7 +109,7 @@ fn failures(results: &GroupResults) -> Vec<(&str, RaftError)> {
 #[test]
 fn port_and_handler_outlive_groups() {
     crate::support::in_real_time(async {
-        let (server, client) = (runtime(), runtime());
+        let (server, client) = (Runtime::builder().insecure().build().unwrap(), runtime());
         let port = crate::support::ports::ReservedPort::new();
         let address = port.address();
         let endpoint = endpoint(&address);

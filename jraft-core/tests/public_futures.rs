@@ -26,6 +26,10 @@ use crate::support::{TEST_TIMEOUT, network, poll_once};
 /// A timeout that is meant to expire.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(20);
 
+/// The documented exceptions, whose signals and sockets belong to the caller's Tokio runtime.
+const NEED_TOKIO: [&str; 5] =
+    ["AppListener::", "Runtime::bind", "Member::", "MemberArgs::", "ProcessSettings::"];
+
 /// Runs futures on a thread without a Tokio runtime, and records their names.
 #[derive(Default)]
 struct Driver(BTreeSet<String>);
@@ -107,10 +111,12 @@ fn every_public_future_runs_without_tokio() {
         Runtime::shutdown(&runtime);
     }
     driver.run("AppHandle::while_leading", while_leading);
+    driver.run("Runtime::unless_blocked", RuntimeExt::unless_blocked(&runtime, async {})).unwrap();
     driver.run("Runtime::stopped", futures_util::future::poll_immediate(runtime.stopped()));
 
     let mut declared = BTreeSet::new();
     find_futures(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut declared);
+    declared.retain(|name| !NEED_TOKIO.iter().any(|start| name.starts_with(start)));
     assert_eq!(driver.0, declared);
 }
 

@@ -2,8 +2,9 @@
 
 /// Runs a future to completion, blocking the current thread.
 ///
-/// It works for every future of this library, because none of them requires the caller to run an
-/// async runtime. Do not call it on the event loop, in a state machine, or in an async task.
+/// It works for every future of this library, except those for signals and for the application's
+/// own port, which need tokio. Do not call it on the event loop, in a state machine, or in an async
+/// task.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     pollster::block_on(future)
 }

@@ -192,7 +192,7 @@ fn members_that_start_without_their_databases_lose_nothing() {
         cluster.start(&ALL).await;
         assert!(cluster.node(A).wait_for_leader(Duration::from_secs(20)).await.is_err());
         let reason = cluster.node(B).status().no_leader.unwrap().to_string();
-        assert!(reason.contains("database is lost or stale"), "{reason}");
+        assert!(reason.contains("database is lost, stale or corrupt"), "{reason}");
         let checks = format!("{:?}", cluster.node(B).report().failed_checks);
         let positions = format!("holds no entry, but it has held {}", rows[B].position);
         assert!(checks.contains(&positions), "{checks}");
