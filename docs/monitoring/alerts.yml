@@ -1,6 +1,9 @@
 # Prometheus alerts for jraft. Severity `page` needs immediate action; `ticket` can wait.
 #
 # Values marked "timeout" assume the default election_timeout_ms = 1000. Scale them with it.
+#
+# A name such as `orders` may be that of several groups. A rule that combines processes therefore
+# identifies a group by (job, group, history), and a cluster by (job, cluster_id).
 groups:
 - name: jraft
   rules:
@@ -8,7 +11,7 @@ groups:
   # The group is unavailable, or at immediate risk.
 
   - alert: JraftNoLeader
-    expr: max by (group) (jraft_has_leader) == 0 and max by (group) (jraft_voters) > 0
+    expr: max by (job, group, history) (jraft_has_leader) == 0 and max by (job, group, history) (jraft_voters) > 0
     for: 30s  # an election takes one or two timeouts
     labels: {severity: page}
     annotations:
@@ -16,15 +19,18 @@ groups:
       description: "`jraft-admin PEERS -g {{ $labels.group }} status` shows the reason for each member. See the entry for JraftNoLeader in docs/tasks/troubleshooting.md."
 
   - alert: JraftGroupDown
-    expr: max by (group) (last_over_time(jraft_has_leader[1h])) unless max by (group) (jraft_has_leader)
+    # This looks for the former members and not for their history, which a recovery changes.
+    expr: |
+      max by (job, group, history) (last_over_time(jraft_voters[1h]) > 0)
+      unless max by (job, group, history) (last_over_time(jraft_voters[1h]) and on (job, group, node) jraft_voters > 0)
     for: 1m
     labels: {severity: page}
     annotations:
-      summary: "No member of group {{ $labels.group }} can be scraped."
+      summary: "No member of group {{ $labels.group }} can be scraped, or has its data."
       description: "Start the members, or check the network between them and Prometheus. This alert resolves by itself after one hour."
 
   - alert: JraftNoReadyMember
-    expr: max by (group) (jraft_ready) == 0 and max by (group) (jraft_has_leader) == 1
+    expr: max by (job, group, history) (jraft_ready) == 0 and max by (job, group, history) (jraft_has_leader) == 1
     for: 1m
     labels: {severity: page}
     annotations:
@@ -32,7 +38,13 @@ groups:
       description: "A command has probably halted all state machines. `/readyz` on each member shows the failing check. See the entry for JraftNoReadyMember in docs/tasks/troubleshooting.md."
 
   - alert: JraftSplitBrain
-    expr: sum by (group) (jraft_is_leader) > 1
+    # The two sides may have different histories, so this looks for an address that two leaders
+    # list. Older builds export neither.
+    expr: |
+      max by (job, group) (
+        count by (job, group, address) (max by (job, group, address, node) (jraft_group_address)) > 1
+        or sum by (job, group) (jraft_is_leader{history=""}) > 1
+      )
     for: 2m  # a deposed leader may take a moment to step down
     labels: {severity: page}
     annotations:
@@ -55,7 +67,7 @@ groups:
       description: "Start all other members. See the entry for JraftMemberLostData in docs/tasks/troubleshooting.md."
 
   - alert: JraftNoFailureTolerance
-    expr: min by (group) (jraft_failure_tolerance) == 0 and max by (group) (jraft_voters) > 2
+    expr: min by (job, group, history) (jraft_failure_tolerance) == 0 and max by (job, group, history) (jraft_voters) > 2
     for: 5m  # longer than one step of a rolling restart
     labels: {severity: page}
     annotations:
@@ -63,7 +75,7 @@ groups:
       description: "`jraft-admin PEERS -g {{ $labels.group }} status` identifies the unhealthy voter. See the entry for JraftNoFailureTolerance in docs/tasks/troubleshooting.md."
 
   - alert: JraftMemberWithoutLeader
-    expr: (jraft_has_leader == 0 and jraft_voters > 0 unless jraft_is_removed == 1) and on (group) max by (group) (jraft_has_leader) == 1
+    expr: (jraft_has_leader == 0 and jraft_voters > 0 unless jraft_is_removed == 1) and on (job, group, history) max by (job, group, history) (jraft_has_leader) == 1
     for: 1m
     labels: {severity: page}
     annotations:
@@ -99,7 +111,9 @@ groups:
       description: "Delete data, or enlarge the disk. Writes resume automatically."
 
   - alert: JraftCertificateExpiresSoon
-    expr: jraft_tls_expires_timestamp_seconds - time() < 3 * 86400
+    expr: |
+      jraft_tls_expires_timestamp_seconds - time() < 3 * 86400
+      unless jraft_tls_expires_timestamp_seconds - time() > jraft_tls_lifetime_seconds / 8
     labels: {severity: page}
     annotations:
       summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}. Members will then be unable to connect."
@@ -113,7 +127,7 @@ groups:
   # `/metrics?group=NAME` for the groups that need the alert.
 
   - alert: JraftGroupsWithoutLeader
-    expr: jraft_groups{state="no_leader"} > 0 unless on (job) jraft_cluster_verdict
+    expr: jraft_groups{state="no_leader"} > 0 unless on (job, instance) jraft_cluster_verdict
     for: 1m
     labels: {severity: page}
     annotations:
@@ -121,7 +135,7 @@ groups:
       description: "`jraft-admin PEERS status` shows whether the groups or only this process are affected."
 
   - alert: JraftGroupsNoFailureTolerance
-    expr: sum by (job) (jraft_groups{state="no_failure_tolerance"}) > 0
+    expr: sum by (job, cluster_id) (jraft_groups{state="no_failure_tolerance"}) > 0
     for: 5m  # longer than one step of a rolling restart
     labels: {severity: page}
     annotations:
@@ -129,7 +143,7 @@ groups:
       description: "`jraft-admin PEERS status` identifies the unhealthy process."
 
   - alert: JraftGroupsFailed
-    expr: jraft_groups{state=~"failed|halted|diverged"} > 0 unless on (job) jraft_cluster_verdict
+    expr: jraft_groups{state=~"failed|halted|diverged"} > 0 unless on (job, instance) jraft_cluster_verdict
     labels: {severity: page}
     annotations:
       summary: "{{ $value }} groups on {{ $labels.node }} have {{ $labels.state }}."
@@ -144,17 +158,22 @@ groups:
       description: "Start all other members. See the entry for JraftMemberLostData in docs/tasks/troubleshooting.md."
 
   - alert: JraftAllProcessesDown
-    expr: max by (job) (last_over_time(jraft_groups{state="all"}[1h])) unless max by (job) (jraft_build_info)
+    # A process may return with another `instance`, as a pod does, or without any group.
+    expr: |
+      max by (job, cluster_id) (last_over_time(jraft_groups{state="all"}[1h]))
+      unless max by (job, cluster_id) (last_over_time(jraft_groups{state="all"}[1h]) and on (job, node) jraft_groups)
+      unless max by (job, cluster_id) (last_over_time(jraft_groups{state="all"}[1h]) and on (job, instance) jraft_build_info)
+      unless on (job, cluster_id) jraft_cluster_verdict{cluster_id!=""}
     for: 1m
     labels: {severity: page}
     annotations:
-      summary: "No process of job {{ $labels.job }} can be scraped."
+      summary: "No process of {{ or $labels.cluster_id $labels.job }} can be scraped."
       description: "Start the processes, or check the network between them and Prometheus. This alert resolves by itself after one hour."
 
   # Early warnings.
 
   - alert: JraftGroupsNotReady
-    expr: jraft_groups{state="not_ready"} > 0 unless on (job) jraft_cluster_verdict
+    expr: jraft_groups{state="not_ready"} > 0 unless on (job, instance) jraft_cluster_verdict
     for: 10m
     labels: {severity: ticket}
     annotations:
@@ -162,7 +181,7 @@ groups:
       description: "Its `/readyz` shows the failing checks."
 
   - alert: JraftGroupsLeaderChanges
-    expr: increase(jraft_leader_changes_total{group=""}[15m]) / ignoring (state) jraft_groups{state="all"} >= 4
+    expr: increase(jraft_leader_changes_total{group=""}[15m]) / ignoring (state, cluster_id) jraft_groups{state="all"} >= 4
     for: 5m
     labels: {severity: ticket}
     annotations:
@@ -170,7 +189,7 @@ groups:
       description: "`jraft-admin PEERS why --since 15m` shows the causes."
 
   - alert: JraftAppFailed
-    expr: max by (job, group) (jraft_app_failed) == 1 unless on (job) jraft_cluster_verdict
+    expr: max by (job, group, history) (jraft_app_failed unless on (job, instance) jraft_cluster_verdict) == 1
     for: 5m
     labels: {severity: ticket}
     annotations:
@@ -178,7 +197,7 @@ groups:
       description: "`jraft-admin PEERS status` shows the error."
 
   - alert: JraftDatabaseProblem
-    expr: max by (job, group) (jraft_database_problem) == 1 unless on (job) jraft_cluster_verdict
+    expr: max by (job, group, history) (jraft_database_problem unless on (job, instance) jraft_cluster_verdict) == 1
     for: 5m
     labels: {severity: ticket}
     annotations:
@@ -186,7 +205,10 @@ groups:
       description: "`jraft-admin PEERS status` shows the problem, and what to do about it."
 
   - alert: JraftCertificateExpires
-    expr: jraft_tls_expires_timestamp_seconds - time() < 21 * 86400
+    # Tools such as cert-manager renew a certificate once a third of its lifetime remains.
+    expr: |
+      jraft_tls_expires_timestamp_seconds - time() < 21 * 86400
+      unless jraft_tls_expires_timestamp_seconds - time() > jraft_tls_lifetime_seconds / 4
     for: 1h
     labels: {severity: ticket}
     annotations:
@@ -202,7 +224,7 @@ groups:
       description: "The process has exited, is hung, or is unreachable."
 
   - alert: JraftFsyncSlow
-    expr: histogram_quantile(0.99, sum by (node, dir, le) (rate(jraft_wal_fsync_duration_seconds_bucket[5m]))) > 0.1  # a tenth of the timeout
+    expr: histogram_quantile(0.99, sum by (job, instance, node, dir, le) (rate(jraft_wal_fsync_duration_seconds_bucket[5m]))) > 0.1  # a tenth of the timeout
     for: 10m
     labels: {severity: ticket}
     annotations:
@@ -210,7 +232,7 @@ groups:
       description: "This delays proposals. Another process may be using the disk, or the disk is too slow for the load."
 
   - alert: JraftLeaderChanges
-    expr: max by (group) (increase(jraft_leader_changes_total{group!=""}[15m])) >= 4
+    expr: max by (job, group, history) (increase(jraft_leader_changes_total{group!=""}[15m])) >= 4
     for: 5m
     labels: {severity: ticket}
     annotations:
@@ -218,7 +240,7 @@ groups:
       description: "`jraft-admin PEERS -g {{ $labels.group }} why` shows the causes. Common ones are a slow disk, CPU starvation and an unreliable network."
 
   - alert: JraftEventLoopLag
-    expr: histogram_quantile(0.99, sum by (instance, loop, le) (rate(jraft_event_loop_lag_seconds_bucket[5m]))) > 0.1  # a tenth of the timeout
+    expr: histogram_quantile(0.99, sum by (job, instance, loop, le) (rate(jraft_event_loop_lag_seconds_bucket[5m]))) > 0.1  # a tenth of the timeout
     for: 10m
     labels: {severity: ticket}
     annotations:
@@ -228,7 +250,7 @@ groups:
   - alert: JraftFollowerLagging
     expr: |
       jraft_peer_lag_entries > 10000
-      and on (group, node, peer) (jraft_peer_lag_entries > on (group, node) group_left () 0.5 * (jraft_log_last_index - jraft_log_first_index))
+      and on (job, instance, group, node, peer) (jraft_peer_lag_entries > on (job, instance, group, node) group_left () 0.5 * (jraft_log_last_index - jraft_log_first_index))
     for: 5m
     labels: {severity: ticket}
     annotations:
@@ -238,9 +260,9 @@ groups:
   - alert: JraftSnapshotTooSlow
     expr: |
       jraft_snapshot_last_seconds{kind="install"} > 60
-      and on (group, node) (
+      and on (job, instance, group, node) (
         jraft_snapshot_last_seconds{kind="install"}
-        > on (group) group_left () 0.5 * max by (group) (jraft_log_oldest_seconds and on (group, node) jraft_is_leader == 1)
+        > on (job, group, history) group_left () 0.5 * max by (job, group, history) (jraft_log_oldest_seconds and on (job, instance, group, node) jraft_is_leader == 1)
       )
     for: 15m  # a restarted leader underestimates the age of its log
     labels: {severity: ticket}
@@ -265,7 +287,7 @@ groups:
       description: "It is too slow for the load, or a command has halted it. See docs/tasks/halted-state-machines.md."
 
   - alert: JraftMemberNotReady
-    expr: (jraft_ready == 0 and jraft_voters > 0 unless jraft_is_removed == 1) and on (group) max by (group) (jraft_ready) == 1
+    expr: (jraft_ready == 0 and jraft_voters > 0 unless jraft_is_removed == 1) and on (job, group, history) max by (job, group, history) (jraft_ready) == 1
     for: 10m  # a large state takes minutes to load
     labels: {severity: ticket}
     annotations:
@@ -281,7 +303,7 @@ groups:
       description: "Locks still last as long as requested. See docs/tasks/wrong-clocks.md before you restart several members at once."
 
   - alert: JraftProposalsRejected
-    expr: sum by (group, node) (rate(jraft_proposals_rejected_total{reason=~"busy|log_full"}[5m])) > 0
+    expr: sum by (job, instance, group, node) (rate(jraft_proposals_rejected_total{reason=~"busy|log_full"}[5m])) > 0
     for: 10m
     labels: {severity: ticket}
     annotations:
@@ -296,28 +318,29 @@ groups:
       description: "Without snapshots, the Raft log is not compacted and will fill the disk. The error is logged."
 
 # These follow the verdict of `jraft-admin status`, which every machine exports. A machine that is cut
-# off considers the cluster unavailable, so that alert needs all machines to agree.
+# off considers the cluster unavailable, so that alert needs all machines to agree. Machines that
+# have not joined a cluster have no `cluster_id`, and count as one more cluster.
 - name: jraft-cluster
   rules:
   - alert: JraftClusterInconsistent
-    expr: max by (job) (jraft_cluster_verdict) == 3
+    expr: max by (job, cluster_id) (jraft_cluster_verdict) == 3
     labels: {severity: page}
     annotations:
-      summary: "Replicas of the cluster disagree: clients may get wrong results."
+      summary: "Replicas of the cluster {{ $labels.cluster_id }} disagree: clients may get wrong results."
       description: "`jraft-admin PEERS status` names the shards."
 
   - alert: JraftClusterUnavailable
-    expr: min by (job) (jraft_cluster_verdict) == 2
+    expr: min by (job, cluster_id) (jraft_cluster_verdict) == 2
     for: 30s  # an election takes one or two timeouts
     labels: {severity: page}
     annotations:
-      summary: "Some shards of the cluster are unavailable."
+      summary: "Some shards of the cluster {{ $labels.cluster_id }} are unavailable."
       description: "`jraft-admin PEERS status` names the shards and the cause."
 
   - alert: JraftClusterAtRisk
-    expr: min by (job) (jraft_cluster_verdict) >= 1 unless on (job) ALERTS{alertname=~"JraftClusterUnavailable|JraftClusterInconsistent", alertstate="firing"}
+    expr: min by (job, cluster_id) (jraft_cluster_verdict) >= 1 unless on (job, cluster_id) ALERTS{alertname=~"JraftClusterUnavailable|JraftClusterInconsistent", alertstate="firing"}
     for: 10m  # longer than one step of a rolling restart
     labels: {severity: ticket}
     annotations:
-      summary: "All shards of the cluster serve, but it needs repair."
+      summary: "All shards of the cluster {{ $labels.cluster_id }} serve, but it needs repair."
       description: "`jraft-admin PEERS status` and the metric `jraft_cluster_problem` name the cause."

@@ -110,7 +110,7 @@ tests:
     eval_time: 9m
     exp_samples: [{labels: '{alertname="JraftMemberLostData"}', value: 1}]
 
-- name: split brain after an incorrect reset-peers
+- name: split brain of builds that export no history
   interval: 30s
   input_series:
   - {series: 'jraft_is_leader{group="orders",node="a"}', values: '1x60'}
@@ -141,9 +141,9 @@ tests:
 - name: all members down
   interval: 30s
   input_series:
-  - {series: 'jraft_has_leader{group="orders",node="a"}', values: '1x10 stale'}
-  - {series: 'jraft_has_leader{group="orders",node="b"}', values: '1x10 stale'}
-  - {series: 'jraft_has_leader{group="orders",node="c"}', values: '1x10 stale'}
+  - {series: 'jraft_voters{group="orders",node="a"}', values: '3x10 stale'}
+  - {series: 'jraft_voters{group="orders",node="b"}', values: '3x10 stale'}
+  - {series: 'jraft_voters{group="orders",node="c"}', values: '3x10 stale'}
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 5m
@@ -449,3 +449,134 @@ tests:
     - {labels: '{alertname="JraftClusterInconsistent",job="diverged"}', value: 1}
     - {labels: '{alertname="JraftAppFailed",job="group"}', value: 1}
     - {labels: '{alertname="JraftDatabaseProblem",job="group"}', value: 1}
+
+- name: staging has the name of production, and its own addresses
+  interval: 30s
+  input_series:
+  - {series: 'jraft_is_leader{group="orders",node="a",history="1"}', values: '1x60'}
+  - {series: 'jraft_is_leader{group="orders",node="x",history="2"}', values: '1x60'}
+  - {series: 'jraft_group_address{group="orders",node="a",history="1",address="a"}', values: '1x60'}
+  - {series: 'jraft_group_address{group="orders",node="a",history="1",address="b"}', values: '1x60'}
+  - {series: 'jraft_group_address{group="orders",node="x",history="2",address="x"}', values: '1x60'}
+  - {series: 'jraft_group_address{group="orders",node="x",history="2",address="y"}', values: '1x60'}
+  promql_expr_test:
+  - expr: count by (alertname) (max_over_time(ALERTS{alertstate="firing"}[10m]))
+    eval_time: 10m
+    exp_samples: []
+
+- name: split brain after an incorrect reset-peers, which starts another history
+  interval: 30s
+  input_series:
+  - {series: 'jraft_is_leader{group="orders",node="b",history="1"}', values: '1x60'}
+  - {series: 'jraft_is_leader{group="orders",node="a",history="2"}', values: '_x10 1x50'}
+  - {series: 'jraft_group_address{group="orders",node="b",history="1",address="a"}', values: '1x60'}
+  - {series: 'jraft_group_address{group="orders",node="b",history="1",address="b"}', values: '1x60'}
+  - {series: 'jraft_group_address{group="orders",node="b",history="1",address="c"}', values: '1x60'}
+  - {series: 'jraft_group_address{group="orders",node="a",history="2",address="a"}', values: '_x10 1x50'}
+  promql_expr_test:
+  - expr: count by (alertname) (max_over_time(ALERTS{alertstate="firing"}[10m]))
+    eval_time: 10m
+    exp_samples:
+    - {labels: '{alertname="JraftSplitBrain"}', value: 1}
+
+- name: two leaders in one history
+  interval: 30s
+  input_series:
+  - {series: 'jraft_group_address{group="orders",node="a",history="1",address="a"}', values: '1x60'}
+  - {series: 'jraft_group_address{group="orders",node="a",history="1",address="b"}', values: '1x60'}
+  - {series: 'jraft_group_address{group="orders",node="b",history="1",address="a"}', values: '1x60'}
+  - {series: 'jraft_group_address{group="orders",node="b",history="1",address="b"}', values: '1x60'}
+  promql_expr_test:
+  - expr: count by (alertname) (max_over_time(ALERTS{alertstate="firing"}[10m]))
+    eval_time: 10m
+    exp_samples:
+    - {labels: '{alertname="JraftSplitBrain"}', value: 1}
+
+- name: a healthy group neither hides the faults of others with its name, nor shares them
+  interval: 30s
+  input_series:
+  - {series: 'jraft_has_leader{group="orders",node="a",history="1"}', values: '1x60'}
+  - {series: 'jraft_voters{group="orders",node="a",history="1"}', values: '3x60'}
+  - {series: 'jraft_ready{group="orders",node="a",history="1"}', values: '1x60'}
+  - {series: 'jraft_failure_tolerance{group="orders",node="a",history="1"}', values: '1x60'}
+  - {series: 'jraft_has_leader{group="orders",node="b",history="2"}', values: '0x60'}
+  - {series: 'jraft_voters{group="orders",node="b",history="2"}', values: '3x60'}
+  - {series: 'jraft_ready{group="orders",node="b",history="2"}', values: '0x60'}
+  - {series: 'jraft_voters{group="orders",node="c",history="3"}', values: '3x10 stale'}
+  - {series: 'jraft_has_leader{group="orders",node="d",history="4"}', values: '1x60'}
+  - {series: 'jraft_voters{group="orders",node="d",history="4"}', values: '3x60'}
+  - {series: 'jraft_ready{group="orders",node="d",history="4"}', values: '0x60'}
+  - {series: 'jraft_voters{group="orders",node="e",history="5"}', values: '1x60'}
+  - {series: 'jraft_failure_tolerance{group="orders",node="e",history="5"}', values: '0x60'}
+  promql_expr_test:
+  - expr: count by (alertname, history) (max_over_time(ALERTS{alertstate="firing"}[30m]))
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{alertname="JraftNoLeader",history="2"}', value: 1}
+    - {labels: '{alertname="JraftGroupDown",history="3"}', value: 1}
+    - {labels: '{alertname="JraftNoReadyMember",history="4"}', value: 1}
+
+- name: a recovery changes the history, and another group loses all volumes
+  interval: 30s
+  input_series:
+  - {series: 'jraft_voters{group="orders",node="a",history="1"}', values: '3x10 stale'}
+  - {series: 'jraft_voters{group="orders",node="a",history="2"}', values: '_x11 1x49'}
+  - {series: 'jraft_voters{group="orders",node="x",history="3"}', values: '3x10 stale'}
+  - {series: 'jraft_voters{group="orders",node="x"}', values: '_x11 0x49'}
+  promql_expr_test:
+  - expr: count by (alertname, history) (max_over_time(ALERTS{alertstate="firing"}[20m]))
+    eval_time: 20m
+    exp_samples:
+    - {labels: '{alertname="JraftGroupDown",history="3"}', value: 1}
+
+- name: clusters in one job are healthy, down, unavailable, at risk, and restored with another ID
+  interval: 30s
+  input_series:
+  - {series: 'jraft_cluster_verdict{job="jraft",instance="a",cluster_id="kv-1"}', values: '0x60'}
+  - {series: 'jraft_groups{job="jraft",instance="a",cluster_id="kv-1",node="a",state="all"}', values: '2x60'}
+  - {series: 'jraft_build_info{job="jraft",instance="a"}', values: '1x60'}
+  - {series: 'jraft_cluster_verdict{job="jraft",instance="b",cluster_id="kv-2"}', values: '0x10 stale'}
+  - {series: 'jraft_groups{job="jraft",instance="b",cluster_id="kv-2",node="b",state="all"}', values: '2x10 stale'}
+  - {series: 'jraft_cluster_verdict{job="jraft",instance="c",cluster_id="kv-3"}', values: '2x60'}
+  - {series: 'jraft_cluster_verdict{job="jraft",instance="d",cluster_id="kv-4"}', values: '1x60'}
+  - {series: 'jraft_groups{job="jraft",instance="d",cluster_id="kv-4",node="d",state="no_failure_tolerance"}', values: '1x60'}
+  - {series: 'jraft_groups{job="jraft",instance="e",cluster_id="kv-5",node="e",state="all"}', values: '2x10 stale'}
+  - {series: 'jraft_groups{job="jraft",instance="e2",cluster_id="kv-6",node="e",state="all"}', values: '_x11 2x49'}
+  promql_expr_test:
+  - expr: count by (alertname, cluster_id) (max_over_time(ALERTS{alertstate="firing"}[30m]))
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{alertname="JraftAllProcessesDown",cluster_id="kv-2"}', value: 1}
+    - {labels: '{alertname="JraftClusterUnavailable",cluster_id="kv-3"}', value: 1}
+    - {labels: '{alertname="JraftClusterAtRisk",cluster_id="kv-4"}', value: 1}
+    - {labels: '{alertname="JraftGroupsNoFailureTolerance",cluster_id="kv-4"}', value: 1}
+
+- name: a cluster silences the alerts of its own machines only
+  interval: 30s
+  input_series:
+  - {series: 'jraft_cluster_verdict{job="jraft",instance="a",cluster_id="kv-1"}', values: '0x60'}
+  - {series: 'jraft_app_failed{job="jraft",instance="a"}', values: '1x60'}
+  - {series: 'jraft_app_failed{job="jraft",instance="b",group="orders"}', values: '1x60'}
+  - {series: 'jraft_groups{job="jraft",instance="b",state="no_leader"}', values: '1x60'}
+  - {series: 'jraft_groups{job="jraft",instance="a",cluster_id="kv-1",node="a",state="all"}', values: '2x60'}
+  - {series: 'jraft_leader_changes_total{job="jraft",instance="a",node="a"}', values: '0+1x60'}
+  promql_expr_test:
+  - expr: count by (alertname, group) (max_over_time(ALERTS{alertstate="firing"}[25m]))
+    eval_time: 25m
+    exp_samples:
+    - {labels: '{alertname="JraftAppFailed",group="orders"}', value: 1}
+    - {labels: '{alertname="JraftGroupsWithoutLeader"}', value: 1}
+    - {labels: '{alertname="JraftGroupsLeaderChanges"}', value: 1}
+
+- name: certificates last an hour; one is renewed every 40 minutes, and the other is not
+  interval: 30s
+  input_series:
+  - {series: 'jraft_tls_expires_timestamp_seconds{port="a:1",kind="own"}', values: '3600x79 6000x79 8400x79'}
+  - {series: 'jraft_tls_lifetime_seconds{port="a:1",kind="own"}', values: '3600x240'}
+  - {series: 'jraft_tls_expires_timestamp_seconds{port="b:1",kind="own"}', values: '3600x240'}
+  - {series: 'jraft_tls_lifetime_seconds{port="b:1",kind="own"}', values: '3600x240'}
+  promql_expr_test:
+  - expr: count by (alertname, port) (max_over_time(ALERTS{alertstate="firing"}[70m]))
+    eval_time: 70m
+    exp_samples:
+    - {labels: '{alertname="JraftCertificateExpiresSoon",port="b:1"}', value: 1}

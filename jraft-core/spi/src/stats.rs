@@ -77,6 +77,10 @@ pub struct TlsStats {
     pub cert_expires: u64,
     /// The earliest expiry time of a CA certificate, in seconds since the Unix epoch.
     pub ca_expires: u64,
+    /// The whole period of validity of the certificate that expires at `cert_expires`.
+    pub cert_lifetime_secs: u64,
+    /// The whole period of validity of the CA certificate that expires at `ca_expires`.
+    pub ca_lifetime_secs: u64,
 }
 
 /// A client's statistics for one endpoint, since its first call to that endpoint.

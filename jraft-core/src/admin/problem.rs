@@ -10,9 +10,9 @@ use crate::service::admin::reports::ProcessReport;
 
 /// How long a disk write may take until the disk counts as stalled.
 pub const DISK_STALL_LIMIT: Duration = Duration::from_secs(5);
-/// A certificate that expires sooner is a problem. One that is renewed daily never does.
+/// A certificate that expires sooner is a problem, in the last eighth of its lifetime.
 const MIN_CERTIFICATE_TIME: Duration = Duration::from_secs(6 * 3600);
-/// A certificate that expires sooner causes a warning.
+/// A certificate that expires sooner causes a warning, in the last quarter of its lifetime.
 const CERTIFICATE_WARNING_TIME: Duration = Duration::from_secs(21 * 86_400);
 
 /// The health of a group or of a cluster. A worse verdict compares as greater.
@@ -101,7 +101,7 @@ pub enum ProblemKind {
     NoRoom,
     /// A shard would lose its quorum with one zone.
     QuorumInZone,
-    /// A TLS certificate expires within six hours.
+    /// A TLS certificate expires within six hours, and within an eighth of its lifetime.
     CertificateExpires,
 }
 
@@ -173,7 +173,7 @@ impl ProcessReport {
 
     /// Returns a problem if the certificate of the process at `address` is about to expire.
     pub fn certificate_problem(&self, address: &Endpoint) -> Option<Problem> {
-        let remaining = self.certificate_valid_for.filter(|time| *time < MIN_CERTIFICATE_TIME)?;
+        let remaining = self.certificate_valid_for.filter(|time| *time < self.problem_time())?;
         let kind = ProblemKind::CertificateExpires;
         Some(Problem::of_process(
             kind,
@@ -186,8 +186,18 @@ impl ProcessReport {
     /// Returns a warning if the certificate should be renewed, but is not a problem yet.
     pub fn certificate_warning(&self) -> Option<String> {
         let remaining = self.certificate_valid_for?;
-        let is_due = (MIN_CERTIFICATE_TIME..CERTIFICATE_WARNING_TIME).contains(&remaining);
+        let is_due = (self.problem_time()..self.warning_time()).contains(&remaining);
         is_due.then(|| describe_expiry(remaining))
+    }
+
+    fn problem_time(&self) -> Duration {
+        MIN_CERTIFICATE_TIME.min(self.certificate_lifetime.unwrap_or(Duration::MAX) / 8)
+    }
+
+    /// Tools such as cert-manager renew a certificate once a third of its lifetime remains, so
+    /// less than a quarter means that a renewal is overdue.
+    fn warning_time(&self) -> Duration {
+        CERTIFICATE_WARNING_TIME.min(self.certificate_lifetime.unwrap_or(Duration::MAX) / 4)
     }
 }
 
@@ -227,4 +237,38 @@ pub fn format_bytes(bytes: u64) -> String {
     let value = bytes as f64 / 1024_u64.pow(power) as f64;
     let decimals = usize::from(power > 0 && value < 10.0);
     format!("{value:.decimals$} {}", UNITS[power as usize])
+}
+
+#[cfg(all(test, not(feature = "shuttle")))]
+mod tests {
+    use super::*;
+
+    /// Returns whether a certificate causes a warning, and whether it is a problem.
+    fn assess(remaining_mins: u64, lifetime_mins: Option<u64>) -> (bool, bool) {
+        let report = ProcessReport {
+            certificate_valid_for: Some(Duration::from_mins(remaining_mins)),
+            certificate_lifetime: lifetime_mins.map(Duration::from_mins),
+            ..ProcessReport::default()
+        };
+        let problem = report.certificate_problem(&Endpoint::new("a", 1));
+        (report.certificate_warning().is_some(), problem.is_some())
+    }
+
+    #[test]
+    fn short_lived_certificate_is_reported_only_if_its_renewal_is_overdue() {
+        assert_eq!(assess(20, Some(60)), (false, false));
+        assert_eq!(assess(10, Some(60)), (true, false));
+        assert_eq!(assess(5, Some(60)), (false, true));
+        assert_eq!(assess(0, Some(60)), (false, true));
+    }
+
+    #[test]
+    fn certificate_with_long_or_unknown_lifetime_has_fixed_limits() {
+        const DAY_MINS: u64 = 24 * 60;
+        for lifetime_mins in [Some(365 * DAY_MINS), None] {
+            assert_eq!(assess(22 * DAY_MINS, lifetime_mins), (false, false));
+            assert_eq!(assess(20 * DAY_MINS, lifetime_mins), (true, false));
+            assert_eq!(assess(5 * 60, lifetime_mins), (false, true));
+        }
+    }
 }

@@ -21,6 +21,19 @@ impl Family {
         Self { name, help: help.to_owned(), samples }
     }
 
+    /// Adds a label to each sample.
+    pub(super) fn add_label(&mut self, name: &'static str, value: &str) {
+        let all_labels: Vec<&mut Labels> = match &mut self.samples {
+            Samples::Gauge(samples) | Samples::Counter(samples) => {
+                samples.iter_mut().map(|(labels, _)| labels).collect()
+            }
+            Samples::Histogram(samples) => samples.iter_mut().map(|(labels, _)| labels).collect(),
+        };
+        for labels in all_labels {
+            labels.push((name, value.to_owned()));
+        }
+    }
+
     fn write_histogram(
         &self,
         f: &mut fmt::Formatter<'_>,

@@ -1,11 +1,13 @@
 //! The table of per-node metrics: name, help text, and how to read the value.
 
+use std::collections::BTreeSet;
 use std::ops::Add;
 
 use jraft_consensus::{
     NodeMetrics, NodeReport, NodeStatus, PeerReport, ReplicationState, Role, TransferKind,
     TransferReport,
 };
+use jraft_spi::PeerId;
 use jraft_spi::metrics::HistogramSnapshot;
 
 /// The data from which the metrics of a node are read.
@@ -45,16 +47,18 @@ pub(super) enum Reader {
     /// One counter for each value of a label. The string is the label's name.
     Counters(&'static str, fn(&Source) -> Vec<(&str, u64)>),
     Histogram(fn(&Source) -> &HistogramSnapshot),
+    /// A gauge of 1 for each value of a label. The string is the label's name.
+    Set(&'static str, fn(&Source) -> BTreeSet<String>),
     /// One gauge for each peer. Only leaders report these.
     Peers(fn(&PeerReport) -> f64),
 }
 
-use Reader::{Counter, Counters, Gauge, Gauges, Histogram, Peers};
+use Reader::{Counter, Counters, Gauge, Gauges, Histogram, Peers, Set};
 
 const fn metric(name: &'static str, help: &'static str, read: Reader) -> Metric {
     let scope = match read {
         Counter(_) | Counters(..) | Histogram(_) => Scope::Sum,
-        Gauge(_) | Gauges(..) | Peers(_) => Scope::Group,
+        Gauge(_) | Gauges(..) | Set(..) | Peers(_) => Scope::Group,
     };
     Metric { name, help, read, scope }
 }
@@ -84,6 +88,11 @@ pub(super) const METRICS: &[Metric] = &[
         "has_leader",
         "1 if this node knows the current leader",
         Gauge(|node| flag(node.report.status.leader.is_some())),
+    ),
+    metric(
+        "group_address",
+        "1 for the `address` of each member and seed of the group (leader only)",
+        Set("address", |node| group_addresses(&node.report)),
     ),
     metric(
         "is_learner",
@@ -467,6 +476,16 @@ pub(super) const GROUP_STATES: [(&str, IsInState); 9] = [
 fn is_member(report: &NodeReport) -> bool {
     let NodeStatus { conf, id, .. } = &report.status;
     (conf.contains(id) || conf.is_learner(id)) && !report.removed
+}
+
+/// Returns the addresses at which clients may look for the group, if the node is its leader. The
+/// two sides of a split brain can have different histories, but have such an address in common.
+fn group_addresses(report: &NodeReport) -> BTreeSet<String> {
+    if !report.status.is_leader() {
+        return BTreeSet::new();
+    }
+    let members = report.status.members().map(PeerId::endpoint);
+    members.chain(&report.seeds).map(ToString::to_string).collect()
 }
 
 /// Combines a value of the node's transfers for each kind. A kind without any has no sample.

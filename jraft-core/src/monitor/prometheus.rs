@@ -2,13 +2,16 @@
 //!
 //! The labels of a series depend only on the runtime's [`MetricsLevel`], never on which groups are
 //! running. Groups can share a log or an RPC client, so those series never have the label `group`.
+//!
+//! Names are not unique: staging and production often use the same. The labels `history` and
+//! `cluster_id` therefore identify a group and a cluster, once the process has joined one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jraft_consensus::health::report::new_report;
 use jraft_consensus::{NodeMetrics, NodeStatus};
-use jraft_spi::{Endpoint, GroupId};
+use jraft_spi::{Endpoint, GroupId, HistoryId};
 
 use super::family::{Family, Labels, Samples, with_label};
 use super::metrics::{GROUP_STATES, METRICS, Metric, Reader, Scope, Source};
@@ -70,8 +73,18 @@ impl Runtime {
         for (name, metric) in self.custom_monitoring().metrics {
             families.push(Family::new(name, metric.help, (metric.read)()));
         }
+        if let Some(id) = self.cluster_monitor().and_then(|monitor| monitor.cluster_id()) {
+            for family in families.iter_mut().filter(|family| describes_cluster(family)) {
+                family.add_label("cluster_id", &id);
+            }
+        }
         families
     }
+}
+
+/// Returns whether the series of `family` are combined over the machines of a cluster.
+fn describes_cluster(family: &Family) -> bool {
+    family.name == "groups" || family.name.starts_with("cluster_")
 }
 
 fn render(families: &[Family]) -> String {
@@ -80,7 +93,9 @@ fn render(families: &[Family]) -> String {
 
 /// Returns the series of each node and of each log.
 fn group_families(nodes: &[Node], logs: &[Labelled]) -> Vec<Family> {
-    let groups: Vec<_> = nodes.iter().map(|node| (group_labels(node), read_node(node))).collect();
+    let sources = nodes.iter().map(read_node);
+    let groups: Vec<_> =
+        sources.map(|source| (group_labels(&source.report.status), source)).collect();
     let source = |metric: &Metric| if metric.scope == Scope::Log { logs } else { &groups };
     METRICS.iter().map(|metric| read_family(metric, source(metric))).collect()
 }
@@ -162,6 +177,11 @@ fn read_family(metric: &Metric, sources: &[Labelled]) -> Family {
                     add(with_label(labels, label, label_value), count as f64);
                 }
             }
+            Reader::Set(label, read) => {
+                for label_value in read(source) {
+                    add(with_label(labels, label, &label_value), 1.0);
+                }
+            }
             Reader::Peers(read) => {
                 for (id, peer) in &source.report.peers {
                     add(with_label(labels, "peer", &id.to_string()), read(peer));
@@ -173,7 +193,9 @@ fn read_family(metric: &Metric, sources: &[Labelled]) -> Family {
 
     let samples = samples.into_iter().filter(|(_, value)| !value.is_nan()).collect();
     let samples = match read {
-        Reader::Gauge(_) | Reader::Gauges(..) | Reader::Peers(_) => Samples::Gauge(samples),
+        Reader::Gauge(_) | Reader::Gauges(..) | Reader::Set(..) | Reader::Peers(_) => {
+            Samples::Gauge(samples)
+        }
         Reader::Counter(_) | Reader::Counters(..) => Samples::Counter(samples),
         Reader::Histogram(_) => Samples::Histogram(histograms),
     };
@@ -223,8 +245,12 @@ fn one_node_per(resource: impl Fn(&Node) -> usize, nodes: &[Node]) -> impl Itera
     users.into_values()
 }
 
-fn group_labels(node: &Node) -> Labels {
-    vec![("group", node.group().as_str().to_owned()), ("node", node.id().to_string())]
+fn group_labels(status: &NodeStatus) -> Labels {
+    let mut labels = vec![("group", status.group.to_string()), ("node", status.id.to_string())];
+    if status.history_id != HistoryId::UNKNOWN {
+        labels.push(("history", format!("{:016x}", status.history_id.current)));
+    }
+    labels
 }
 
 fn address_label(address: &Endpoint) -> Labels {

@@ -104,6 +104,17 @@ const PORT_METRICS: &[PortMetric] = &[
             tls_samples(port, |tls| vec![("own", tls.cert_expires), ("ca", tls.ca_expires)])
         },
     },
+    PortMetric {
+        name: "tls_lifetime_seconds",
+        kind: Samples::Gauge,
+        label: Some("kind"),
+        help: "Whole period of validity of the certificate that expires first, by `kind`",
+        read: |port| {
+            tls_samples(port, |tls| {
+                vec![("own", tls.cert_lifetime_secs), ("ca", tls.ca_lifetime_secs)]
+            })
+        },
+    },
 ];
 
 fn tls_samples(

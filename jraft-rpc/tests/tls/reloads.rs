@@ -147,6 +147,25 @@ fn reports_earliest_expiry_in_chain() {
 }
 
 #[test]
+fn reports_lifetime_of_certificate() {
+    run_paused(async {
+        let fixture = TlsFixture::new();
+        let mut params = certificate_params(&["server"]);
+        params.not_before = date_time_ymd(2020, 1, 1);
+        params.not_after = date_time_ymd(2050, 1, 1);
+        let cert_and_key = fixture.authority.sign(&params);
+        let dir = fixture.create_dir("server");
+        let files = write_tls_files(&dir, &cert_and_key, &fixture.authority.pem());
+        let server = fixture.start_server(files.convert(TlsFiles::new)).await;
+        let stats = server.listener.stats().tls.unwrap();
+        let lifetime = params.not_after - params.not_before;
+        assert_eq!(stats.cert_lifetime_secs, lifetime.whole_seconds().cast_unsigned());
+        let ca_start = date_time_ymd(1975, 1, 1).unix_timestamp().cast_unsigned();
+        assert_eq!(stats.ca_lifetime_secs, stats.ca_expires - ca_start);
+    });
+}
+
+#[test]
 fn closes_connection_when_intermediate_expires() {
     run_paused(async {
         let fixture = TlsFixture::new();

@@ -322,11 +322,12 @@ impl Case {
             .split_inclusive('\n')
             .filter(|line| line.starts_with("jraft_cluster"))
             .collect();
-        require(metrics.contains(&format!("verdict{{}} {}", self.verdict as u8)), &metrics)?;
-        require(
-            metrics.contains(&format!("can_restart{{}} {}", u8::from(self.can_restart))),
-            &metrics,
-        )?;
+        let has_sample = |name: &str, value: u8| {
+            let (start, end) = (format!("jraft_cluster_{name}{{"), format!("}} {value}"));
+            metrics.lines().any(|line| line.starts_with(&start) && line.ends_with(&end))
+        };
+        require(has_sample("verdict", self.verdict as u8), &metrics)?;
+        require(has_sample("can_restart", self.can_restart.into()), &metrics)?;
         require(quoted_after("problem{kind=", &metrics) == kinds, &metrics)?;
 
         for (path, should_pass) in [("/readyz", self.is_ready), ("/restartz", self.can_restart)] {

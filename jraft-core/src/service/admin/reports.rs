@@ -53,6 +53,9 @@ pub struct ProcessReport {
     pub is_machine: bool,
     /// The time until its TLS certificate expires, if it has one.
     pub certificate_valid_for: Option<Duration>,
+    /// For how long that certificate was issued. 00c3e06d does not send this.
+    #[serde(default)]
+    pub certificate_lifetime: Option<Duration>,
     /// The age of its oldest incomplete disk write.
     pub disk_stall: Duration,
     /// Whom it lets in from other hosts without a role. 00c3e06d does not send this.

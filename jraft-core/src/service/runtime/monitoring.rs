@@ -27,6 +27,10 @@ pub trait ClusterMonitor: Send + Sync {
     /// Assesses the cluster, unless that was done recently. This also updates its metrics.
     fn view(&self) -> BoxFuture<'_, Arc<dyn ClusterView>>;
 
+    /// Returns what distinguishes the cluster from others with its name, once this machine has
+    /// joined it.
+    fn cluster_id(&self) -> Option<String>;
+
     /// Returns the addresses of its machines.
     fn machines(&self) -> Vec<Endpoint>;
 
@@ -92,12 +96,12 @@ impl Runtime {
         ProcessReport {
             is_machine,
             certificate_valid_for: self.inner.net.certificate_expiry().map(valid_for),
+            certificate_lifetime: self.inner.net.certificate_lifetime(),
             openness: self.inner.net.openness(),
             disk_stall: stalls.max().unwrap_or_default(),
         }
     }
 
-    #[cfg(feature = "http")]
     pub(crate) fn cluster_monitor(&self) -> Option<Arc<dyn ClusterMonitor>> {
         self.inner.monitoring.lock().cluster.as_ref()?.upgrade()
     }

@@ -2,6 +2,7 @@
 //! bolt, SOFAJRaft's RPC protocol, over TCP, with TLS if it is configured.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 #[cfg(feature = "bolt")]
 use jraft_rpc::Net;
@@ -196,6 +197,14 @@ impl SharedNet {
     pub(super) fn certificate_expiry(&self) -> Option<u64> {
         #[cfg(feature = "tls")]
         return self.tls.as_ref().map(|tls| tls.expiry());
+        #[cfg(not(feature = "tls"))]
+        None
+    }
+
+    /// Returns for how long the certificate that expires first was issued.
+    pub(super) fn certificate_lifetime(&self) -> Option<Duration> {
+        #[cfg(feature = "tls")]
+        return self.tls.as_ref().map(|tls| tls.lifetime());
         #[cfg(not(feature = "tls"))]
         None
     }

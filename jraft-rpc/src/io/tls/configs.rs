@@ -17,7 +17,7 @@ use super::names::{CertifiedHosts, identify};
 use super::pem::{PemFiles, parse_certificates, parse_private_key};
 use super::provider::provider;
 use super::secret::Secrets;
-use super::trust::{Side, TrustStore, unix_time};
+use super::trust::{Side, TrustStore, Validity, unix_time};
 
 /// The rustls configurations for one version of the certificate files.
 pub(super) struct TlsConfigs {
@@ -30,10 +30,10 @@ pub(super) struct TlsConfigs {
     pub(super) own_chain: Vec<CertificateDer<'static>>,
     /// The name of the cryptography provider.
     pub(super) provider_name: &'static str,
-    /// The earliest expiry in `own_chain`, in seconds since the Unix epoch.
-    pub(super) cert_expires: u64,
-    /// The earliest expiry of a trusted CA, in seconds since the Unix epoch.
-    pub(super) ca_expires: u64,
+    /// The validity of the certificate in `own_chain` that expires first.
+    pub(super) own_validity: Validity,
+    /// The validity of the trusted CA that expires first.
+    pub(super) ca_validity: Validity,
 }
 
 impl TlsConfigs {
@@ -81,8 +81,8 @@ impl TlsConfigs {
             server: Arc::new(server),
             optional_client_auth_server: Arc::new(optional_client_auth_server),
             provider_name,
-            cert_expires: trust_store.earliest_expiry_secs(&chain),
-            ca_expires: trust_store.earliest_expiry_secs(&ca_certs),
+            own_validity: trust_store.first_to_expire(&chain),
+            ca_validity: trust_store.first_to_expire(&ca_certs),
             own_chain: chain,
             trust_store,
         })

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jraft_spi::Endpoint;
 use jraft_spi::env::{BoxFuture, Env, ready};
@@ -102,7 +103,14 @@ impl TlsNet {
 
     /// Returns when the certificate chain of this process expires, in Unix seconds.
     pub fn expiry(&self) -> u64 {
-        self.shared.active_config().configs.cert_expires
+        self.shared.active_config().configs.own_validity.expiry_secs
+    }
+
+    /// Returns for how long the certificate that expires at [`expiry`](Self::expiry) was issued.
+    #[doc(hidden)]
+    pub fn lifetime(&self) -> Duration {
+        let secs = self.shared.active_config().configs.own_validity.lifetime_secs;
+        Duration::from_secs(secs)
     }
 
     /// Declares that this process serves a member at `host`. From then on, a new certificate is

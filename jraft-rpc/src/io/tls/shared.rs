@@ -242,8 +242,10 @@ impl Shared {
         let configs = &self.active_config().configs;
         stats.reloads = self.reloads.get();
         stats.failed_reloads = self.failed_reloads.get();
-        stats.cert_expires = configs.cert_expires;
-        stats.ca_expires = configs.ca_expires;
+        stats.cert_expires = configs.own_validity.expiry_secs;
+        stats.cert_lifetime_secs = configs.own_validity.lifetime_secs;
+        stats.ca_expires = configs.ca_validity.expiry_secs;
+        stats.ca_lifetime_secs = configs.ca_validity.lifetime_secs;
     }
 }
 

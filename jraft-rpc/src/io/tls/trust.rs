@@ -22,6 +22,14 @@ pub(super) enum Side {
     Server,
 }
 
+/// When a certificate expires, and for how long it was issued.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Validity {
+    /// Seconds since the Unix epoch.
+    pub(super) expiry_secs: u64,
+    pub(super) lifetime_secs: u64,
+}
+
 /// The trusted CAs, and verifiers that use them.
 pub(super) struct TrustStore {
     roots: Arc<RootCertStore>,
@@ -102,6 +110,27 @@ impl TrustStore {
             .map(|certificate| self.expiry_secs(certificate))
             .min()
             .unwrap_or(u64::MAX)
+    }
+
+    /// Returns the validity of the certificate that expires first.
+    pub(super) fn first_to_expire(&self, certificates: &[CertificateDer<'_>]) -> Validity {
+        let expiry_secs = self.earliest_expiry_secs(certificates);
+        let first =
+            certificates.iter().find(|certificate| self.expiry_secs(certificate) == expiry_secs);
+        let start_secs = first.map_or(0, |certificate| self.start_secs(certificate));
+        Validity { expiry_secs, lifetime_secs: expiry_secs.saturating_sub(start_secs) }
+    }
+
+    /// Returns when a certificate becomes valid. It provokes an error like [`Self::expiry_secs`].
+    fn start_secs(&self, certificate: &CertificateDer<'_>) -> u64 {
+        let time = UnixTime::since_unix_epoch(Duration::ZERO);
+        match self.verify(std::slice::from_ref(certificate), Side::Client, time) {
+            Err(Error::InvalidCertificate(CertificateError::NotValidYetContext {
+                not_before,
+                ..
+            })) => not_before.as_secs(),
+            _ => 0,
+        }
     }
 
     /// Returns the expiry of a certificate, in seconds since the Unix epoch.

@@ -106,6 +106,11 @@ impl ClusterMonitor for Monitor {
         })
     }
 
+    fn cluster_id(&self) -> Option<String> {
+        let placement = self.directory.current().ok()?;
+        Some(format!("{}-{:08x}", placement.name, placement.version.cluster_id))
+    }
+
     fn machines(&self) -> Vec<Endpoint> {
         self.directory.addresses().into_iter().collect()
     }
