@@ -10,6 +10,7 @@ RUN cargo build --profile deploy --locked -p jraft-example -p jraft-kv -p jraft-
 FROM debian:bookworm-slim
 COPY --from=build /jraft/target/deploy/counter-server /jraft/target/deploy/counter-client \
     /jraft/target/deploy/jraft-kv /jraft/target/deploy/jraft-admin /usr/local/bin/
-RUN install -d -o 10001 -g 10001 /data
+# A new Docker volume gets the owner of its mount point.
+RUN install -d -o 10001 -g 10001 /data /secret /monitor
 USER 10001
 CMD ["jraft-kv", "--help"]
