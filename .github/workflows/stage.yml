@@ -44,7 +44,7 @@ jobs:
         with:
           persist-credentials: false
           # These stages compare the commit with earlier ones.
-          fetch-depth: ${{ contains(fromJSON('["releases", "semver", "upgrade"]'), inputs.stage) && '0' || '1' }}
+          fetch-depth: ${{ contains(fromJSON('["chart", "releases", "semver", "upgrade"]'), inputs.stage) && '0' || '1' }}
 
       - name: Install toolchains and system packages
         id: tools

@@ -1,4 +1,4 @@
 apiVersion: v2
 name: jraft
-description: Runs jraft-kv, or any other program built on jraft-common
-version: 0.1.0
+description: Runs jraft-kv, or any other cluster or group that is built on jraft
+version: 0.2.0

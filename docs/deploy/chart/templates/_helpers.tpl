@@ -21,13 +21,8 @@ app.kubernetes.io/name: jraft, app.kubernetes.io/instance: {{ quote .Release.Nam
 {{- end }}
 {{- end }}
 
-{{/* All pods share one name, so that scaling needs no new certificate. */}}
-{{- define "jraft.tlsArgs" -}}
-- --cert=/tls/tls.crt
-- --key=/tls/tls.key
-- --ca=/tls/ca.crt
-- --server-name={{ .Release.Name }}
-- --member={{ .Release.Name }}
+{{- define "jraft.isGroup" -}}
+{{ if eq (toString .Values.kind) "group" }}true{{ end }}
 {{- end }}
 
 {{/* The security contexts here and below satisfy the "restricted" Pod Security level. */}}

@@ -1,8 +1,7 @@
 {{- $labels := include "jraft.machineLabels" . }}
-{{- $scheme := empty .Values.tlsSecret | ternary "HTTP" "HTTPS" }}
-{{- if and (has "jraft-kv" .Values.command) .Values.tlsSecret (not .Values.passwordSecret) }}
-{{- fail "jraft-kv needs passwordSecret with tlsSecret, because its clients do not use TLS" }}
-{{- end }}
+{{- $tlsStep := include "jraft.newTlsStep" . | int }}
+{{- $scheme := eq $tlsStep 0 | ternary "HTTP" "HTTPS" }}
+{{- $volumes := include "jraft.secretVolumes" . | fromYaml }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -18,8 +17,8 @@ spec:
       labels: {{ $labels }}
     spec:
       {{- include "jraft.pod" . | nindent 6 }}
-      # The 45 seconds leave time to transfer leadership.
-      terminationGracePeriodSeconds: {{ add .Values.maxStopDelaySeconds 45 }}
+      # The preStop hook and the shutdown share this period.
+      terminationGracePeriodSeconds: {{ add .Values.maxStopDelaySeconds (.Values.shutdownSeconds | default 45) }}
       containers:
       - name: machine
         {{- include "jraft.container" . | nindent 8 }}
@@ -27,21 +26,17 @@ spec:
         args:
         - --data=/data/machine # the root of a volume may contain lost+found
         - --raft=$(POD).{{ include "jraft.domain" . }}:8081
-        - --raft-listen=0.0.0.0:8081 # the name may still resolve to the previous pod
-        - --status=0.0.0.0:9090
+        - --raft-listen=$(LISTEN_HOST):8081 # the name may still resolve to the previous pod
+        - --status=$(LISTEN_HOST):9090
         # At most three, so that scaling does not change this template and restart the pods.
         - --seeds={{ include "jraft.addresses" (list . (min 3 .Values.replicas)) }}
+        {{- if not (include "jraft.isGroup" .) }}
         - --zone=$(ZONE)
+        {{- end }}
         - --log-level={{ .Values.logLevel }}
-        {{- if .Values.tlsSecret }}
-        {{- include "jraft.tlsArgs" . | nindent 8 }}
-        {{- else }}
-        - --insecure
-        {{- end }}
-        {{- if .Values.passwordSecret }}
-        - --password-file=/password/password
-        {{- end }}
+        {{- include "jraft.accessArgs" . | trim | nindent 8 }}
         env:
+        - {name: LISTEN_HOST, value: {{ .Values.listenHost | default "[::]" | quote }}}
         - name: POD
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
         - name: ZONE # empty, which means no zone, if the pod lacks the label
@@ -49,7 +44,10 @@ spec:
         # For jraft-admin, in the preStop hook and with `kubectl exec`.
         - {name: JRAFT_PEERS, value: "127.0.0.1:8081"}
         - {name: JRAFT_MACHINE, value: "$(POD).{{ include "jraft.domain" . }}:8081"}
-        {{- if .Values.tlsSecret }}
+        {{- /* In the first step of enabling TLS, some pods do not accept it yet. */}}
+        {{- if and (ge $tlsStep 2) $volumes.raft }}
+        - {name: JRAFT_SECRET_FILE, value: /raft/secret}
+        {{- else if ge $tlsStep 2 }}
         - {name: JRAFT_CERT, value: /tls/tls.crt}
         - {name: JRAFT_KEY, value: /tls/tls.key}
         - {name: JRAFT_CA, value: /tls/ca.crt}
@@ -74,7 +72,7 @@ spec:
           httpGet: {path: /livez, port: status, scheme: {{ $scheme }}}
           timeoutSeconds: 6
           failureThreshold: 6
-        # From then on, it receives clients as long as it reaches any shard.
+        # From then on, it receives clients as long as it reaches any shard, or its group.
         readinessProbe:
           httpGet: {path: /readyz, port: status, scheme: {{ $scheme }}}
           periodSeconds: 2
@@ -82,19 +80,13 @@ spec:
         volumeMounts:
         - {name: data, mountPath: /data}
         - {name: tmp, mountPath: /tmp} # for the application; the root is read-only
-        {{- if .Values.tlsSecret }}
-        - {name: tls, mountPath: /tls}
-        {{- end }}
-        {{- if .Values.passwordSecret }}
-        - {name: password, mountPath: /password}
+        {{- range $volume, $_ := $volumes }}
+        - {name: {{ $volume }}, mountPath: /{{ $volume }}}
         {{- end }}
       volumes:
       - {name: tmp, emptyDir: {}}
-      {{- with .Values.tlsSecret }}
-      - {name: tls, secret: {secretName: {{ quote . }}}}
-      {{- end }}
-      {{- with .Values.passwordSecret }}
-      - {name: password, secret: {secretName: {{ quote . }}}}
+      {{- range $volume, $secret := $volumes }}
+      - {name: {{ $volume }}, secret: {secretName: {{ quote $secret }}, defaultMode: 0440}}
       {{- end }}
       # Both rules are preferences, so that all pods can run on one node. Hosts use anti-affinity,
       # because the scheduler ignores all spread constraints for a node without a zone.
