@@ -293,6 +293,11 @@ def check_release(processes, release, values="", checks=()):
     start_pod(processes, fourth)
     await_probe(fourth, "readiness", 200)
     increment(fourth, 2)
+    if is_group(fourth):
+        until("the fourth pod votes", lambda: raft_address(fourth) in admin(pods[0], "-g kv peers"))
+        admin(pods[0], f"-g kv remove {raft_address(fourth)}")
+        # It must not wait. Kubernetes ignores its exit status.
+        start_stop_hook(processes, fourth).wait(90)
     check_rollback_after_lost_volumes(processes, pods, job)
 
 def check_rollback_after_lost_volumes(processes, pods, job):
@@ -314,9 +319,12 @@ def check_rollback_after_lost_volumes(processes, pods, job):
 def is_group(pod):
     return pod["spec"]["containers"][0]["command"][0] == "kv"
 
+def raft_address(pod):
+    return environment(pod)["JRAFT_MACHINE"]
+
 def permitted_actions(pod, name, credential):
     """Returns the actions that succeed with the file `credential`, which may be `None`."""
-    tool = f"jraft-admin {host(pod)}:8081" + (f" --credential={credential}" if credential else "")
+    tool = f"jraft-admin {raft_address(pod)}" + (f" --credential={credential}" if credential else "")
     certificate = f"--cert {credential}" if credential else ""
     group = "kv" if is_group(pod) else "0"
     # The only action that disturbs the others comes last.
@@ -368,21 +376,21 @@ def check_password(_processes, pods):
         for reply in call_redis(pod, [request, "FLUSHALL"]):
             assert reply.startswith(("-NOAUTH", "-WRONGPASS")), f"{request}: {reply}"
 
-def check_strangers_cannot_join(processes, pods):
+def check_outsiders_cannot_join(processes, pods):
     """Starts the same program with the seeds of the release, but with another secret or none."""
     [container] = pods[0]["spec"]["containers"]
     [seeds] = [word for word in container["args"] if word.startswith("--seeds=")]
     program = "kv --http" if is_group(pods[0]) else "jraft-kv serve --listen"
-    strangers = {1: "--secret=other.secret", 2: "--insecure"}
-    for number, access in strangers.items():
-        processes.start(f"stranger-{number}", f"""{program}=127.0.0.1:700{number} {seeds} {access}
-            --data={release_of(pods[0])}-stranger-{number} --raft=10.24.0.1:800{number}""".split())
+    outsiders = {1: "--secret=other.secret", 2: "--insecure"}
+    for number, access in outsiders.items():
+        processes.start(f"outsider-{number}", f"""{program}=127.0.0.1:700{number} {seeds} {access}
+            --data={release_of(pods[0])}-outsider-{number} --raft=10.24.0.1:800{number}""".split())
     # A process with the secret joins within a second.
     time.sleep(6)
     assert "10.24.0.1:" not in admin(pods[0], "status --json --wait=30")
-    for number in strangers:
-        assert processes[f"stranger-{number}"].poll() is None, "a stranger has exited"
-        processes.stop(f"stranger-{number}")
+    for number in outsiders:
+        assert processes[f"outsider-{number}"].poll() is None, "an outsider has exited"
+        processes.stop(f"outsider-{number}")
 
 def check_secrets_are_not_shown(processes, pods):
     release = release_of(pods[0])
@@ -397,6 +405,14 @@ def check_secrets_are_not_shown(processes, pods):
         texts[path] = path.read_text()
     for (source, text), secret in itertools.product(texts.items(), secrets):
         assert len(secret) == 64 and secret not in text, f"{source} shows a secret"
+
+def check_hook_waits_for_quorum(processes, pods):
+    processes.stop(pods[1]["metadata"]["name"])
+    hook = start_stop_hook(processes, pods[0])
+    time.sleep(5)
+    assert hook.poll() is None, "the hook has ended while another pod is down"
+    start_pod(processes, pods[1])
+    assert hook.wait(90) == 0, "the preStop hook failed"
 
 def check_identity_in_metrics(_processes, pods):
     """Scrapes the pods as the README tells Prometheus to."""
@@ -636,7 +652,7 @@ def check_privileged_pods_are_refused(_processes, _name):
 def release_with(values, *checks):
     return functools.partial(check_release, values=values, checks=checks)
 
-ACCESS_CHECKS = [check_roles, check_strangers_cannot_join, check_secrets_are_not_shown]
+ACCESS_CHECKS = [check_roles, check_outsiders_cannot_join, check_secrets_are_not_shown]
 # Each scenario takes its processes, and its name, which is also that of its release.
 SCENARIOS = {
     "refused": check_privileged_pods_are_refused,
@@ -646,7 +662,7 @@ SCENARIOS = {
     "cluster": release_with("", check_password, *ACCESS_CHECKS, check_identity_in_metrics),
     "group": release_with(GROUP, *ACCESS_CHECKS, check_identity_in_metrics),
     "cluster6": release_with("", check_identity_in_metrics),
-    "group6": release_with(GROUP, check_identity_in_metrics),
+    "group6": release_with(GROUP, check_hook_waits_for_quorum, check_identity_in_metrics),
     "insecure": release_with("--set=insecure=true,listenHost=0.0.0.0"),
     "own-ca": release_with("--set=tlsSecret=tls,passwordSecret=password"),
     "bank": release_with("--set=command={sharded_bank,serve} --set=clientPort=8081"),

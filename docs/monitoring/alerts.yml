@@ -43,7 +43,7 @@ groups:
     expr: |
       max by (job, group) (
         count by (job, group, address) (max by (job, group, address, node) (jraft_group_address)) > 1
-        or sum by (job, group) (jraft_is_leader{history=""}) > 1
+        or sum by (job, group) (jraft_is_leader unless on (job, group, node) jraft_group_address) > 1
       )
     for: 2m  # a deposed leader may take a moment to step down
     labels: {severity: page}

@@ -84,8 +84,10 @@ fn readiness_requires_leader_but_liveness_does_not() {
         block_on(services[0].handle().propose(1)).unwrap();
     }
     let (_, first_scrape) = get(&port, "/metrics");
-    let series = format!("jraft_committed_index{{{}}}", group_labels(services[0].node()));
-    assert!(first_scrape.contains(&series), "{first_scrape}");
+    assert!(
+        first_scrape.contains("jraft_committed_index{group=\"unit\",node=\"a:1\"}"),
+        "{first_scrape}"
+    );
     block_on(services[1].handle().propose(1)).unwrap();
     // The port caches its response for 100 ms, so poll until the metrics change.
     let second_scrape = until_some("the metrics change", TIMEOUT, || {
@@ -241,12 +243,6 @@ fn collector_exports_the_same_samples_except_those_of_the_process() {
     world.block_on(runtime.shutdown()).unwrap();
 }
 
-/// Returns the labels of the series of `node`, once it has applied an entry.
-fn group_labels(node: &jraft_core::Node) -> String {
-    let history = node.status().history_id.current;
-    format!("group=\"{}\",node=\"{}\",history=\"{history:016x}\"", node.group(), node.id())
-}
-
 #[test]
 fn totals_replace_series_of_groups() {
     let (world, dir) = (World::with_tcp(), tempfile::tempdir().unwrap());
@@ -280,7 +276,8 @@ fn totals_replace_series_of_groups() {
         sample(&metrics, &format!("jraft_elections_total{{node=\"{me}\",result=\"won\"}}"));
     assert_eq!(elections, Some(20.0), "a total must not decrease when a group stops");
     let one_group = get(&port, "/metrics?group=g7").1;
-    let labels = group_labels(services[6].node());
+    let history = services[6].node().status().history_id.current;
+    let labels = format!("group=\"g7\",node=\"{me}\",history=\"{history:016x}\"");
     assert_eq!(sample(&one_group, &format!("jraft_is_leader{{{labels}}}")), Some(1.0));
     let address = format!("jraft_group_address{{{labels},address=\"{me}\"}}");
     assert_eq!(sample(&one_group, &address), Some(1.0));

@@ -42,8 +42,13 @@ spec:
         - name: ZONE # empty, which means no zone, if the pod lacks the label
           valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
         # For jraft-admin, in the preStop hook and with `kubectl exec`.
-        - {name: JRAFT_PEERS, value: "127.0.0.1:8081"}
         - {name: JRAFT_MACHINE, value: "$(POD).{{ include "jraft.domain" . }}:8081"}
+        {{- if include "jraft.isGroup" . }}
+        # Commands with --group need the address that identifies a member.
+        - {name: JRAFT_PEERS, value: $(JRAFT_MACHINE)}
+        {{- else }}
+        - {name: JRAFT_PEERS, value: "127.0.0.1:8081"}
+        {{- end }}
         {{- /* In the first step of enabling TLS, some pods do not accept it yet. */}}
         {{- if and (ge $tlsStep 2) $volumes.raft }}
         - {name: JRAFT_SECRET_FILE, value: /raft/secret}
@@ -61,7 +66,8 @@ spec:
         lifecycle:
           preStop:
             exec:
-              command: [jraft-admin, can-restart, --wait={{ .Values.maxStopDelaySeconds }}]
+              # With a name, a failed DNS lookup would end the wait.
+              command: [jraft-admin, "127.0.0.1:8081", can-restart, --wait={{ .Values.maxStopDelaySeconds }}]
         {{- end }}
         # A new pod is not ready, and an update does not continue, until its replicas have caught up.
         startupProbe:
