@@ -13,6 +13,7 @@ mod output;
 mod paths;
 mod progress;
 mod reset;
+mod script;
 mod secret;
 mod snapshot;
 mod sql;
@@ -20,6 +21,7 @@ mod sql;
 mod sqlite;
 mod status;
 mod top;
+mod typed;
 mod why;
 
 use std::io;
@@ -33,8 +35,8 @@ use output::{EXIT_UNKNOWN, Failure, Output, print};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let args = Args::parse_or_exit();
-    let result = run(&args).await;
+    let mut args = Args::parse_or_exit();
+    let result = run(&mut args).await;
     // Write whole lines, so that they do not interleave with the output of other processes that
     // share stderr.
     let mut err = io::LineWriter::new(io::stderr());
@@ -46,7 +48,7 @@ async fn main() -> ExitCode {
 }
 
 /// Runs the command. Shows a progress bar if standard error is a terminal.
-async fn run(args: &Args) -> Result<Output, Failure> {
+async fn run(args: &mut Args) -> Result<Output, Failure> {
     if let Command::Secret(command) = &args.command {
         return command.run(args.tls.secret());
     }
@@ -71,6 +73,7 @@ async fn run(args: &Args) -> Result<Output, Failure> {
     if let Some(choice) = &args.group {
         admin.select_group(choice).await?;
     }
+    admin.respell(&mut args.command).await;
     let result = admin.run(&args.command, &bar).await;
     bar.finish_and_clear();
     result
