@@ -276,10 +276,11 @@ fn totals_replace_series_of_groups() {
         sample(&metrics, &format!("jraft_elections_total{{node=\"{me}\",result=\"won\"}}"));
     assert_eq!(elections, Some(20.0), "a total must not decrease when a group stops");
     let one_group = get(&port, "/metrics?group=g7").1;
-    assert_eq!(
-        sample(&one_group, &format!("jraft_is_leader{{group=\"g7\",node=\"{me}\"}}")),
-        Some(1.0)
-    );
+    let history = services[6].node().status().history_id.current;
+    let labels = format!("group=\"g7\",node=\"{me}\",history=\"{history:016x}\"");
+    assert_eq!(sample(&one_group, &format!("jraft_is_leader{{{labels}}}")), Some(1.0));
+    let address = format!("jraft_group_address{{{labels},address=\"{me}\"}}");
+    assert_eq!(sample(&one_group, &address), Some(1.0));
     assert_eq!(one_group.matches("\njraft_is_leader{").count(), 1);
     for path in ["/", "/metrics", "/readyz", "/status.json"] {
         assert_eq!(get(&port, &format!("{path}?group=g0")).0, 404, "{path}");
