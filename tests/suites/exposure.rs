@@ -73,6 +73,17 @@ async fn no_kind_of_port_opens_to_other_hosts_by_default() {
 }
 
 #[test]
+fn refused_member_leaves_its_data_directory_untouched() {
+    let dir = tempfile::tempdir().unwrap();
+    let (me, wildcard) = addresses();
+    for listen in [wildcard.clone(), wildcard.replace("0.0.0.0", "[::]")] {
+        let member = RaftGroupService::builder("g", &*me).initial_conf(&*me).listen(&*listen);
+        assert_refused(start(member.data_dir(dir.path())), "jraft-admin new-secret");
+        assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+    }
+}
+
+#[test]
 fn secret_or_explicit_choice_opens_the_port_and_status_shows_the_choice() {
     let dir = tempfile::tempdir().unwrap();
     let secret = new_secret(&dir);
@@ -155,6 +166,7 @@ async fn port_of_application_names_its_clients_and_refuses_lesser_roles() {
         assert_eq!(greeting(plain()).await, "plain");
     };
     tokio::select! {
+        biased;
         () = clients => {}
         () = greet => {}
     }

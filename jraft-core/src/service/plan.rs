@@ -108,9 +108,12 @@ impl StartPlan {
         let net = &self.runtime.inner().net;
         let client = net.member_client(&self.event_loop, self.id.peer.endpoint());
         let factory = net.factory(&self.env);
+        let listen_address = self.listen.take().unwrap_or_else(|| self.id.peer.endpoint().clone());
+        // Opening the data may convert it, after which the previous build cannot start again.
+        #[cfg(feature = "bolt")]
+        net.check_exposure(&listen_address).await?;
         let (engine, workers) = self.start_log_workers().await?;
 
-        let listen_address = self.listen.unwrap_or_else(|| self.id.peer.endpoint().clone());
         let parts = NodeParts {
             id: self.id,
             options: self.options,

@@ -1,14 +1,17 @@
 //! Keeps a port closed to other hosts, unless the settings say who may use it.
 //!
 //! The check reads the addresses that a port has bound, before it accepts a connection. It
-//! therefore covers host names and wildcards, and exempts transports without sockets.
+//! therefore covers host names and wildcards, and exempts transports without sockets. A member
+//! binds its port last, so it also checks the address before it touches its data.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use jraft_rpc::Accept;
 #[cfg(feature = "tls")]
 use jraft_rpc::internal::TlsNet;
+use jraft_rpc::{Accept, Net, TcpNet};
+use jraft_spi::Endpoint;
 
 use crate::service::admin::reports::Openness;
 
@@ -31,41 +34,48 @@ pub(crate) struct Exposure {
     #[cfg(feature = "tls")]
     pub(super) tls: Option<TlsNet>,
     pub(super) has_plain_port: AtomicBool,
-    #[cfg(feature = "tls")]
     pub(super) has_tls_port: AtomicBool,
 }
 
 impl Exposure {
     /// Fails unless `port` may accept connections.
     pub(crate) fn admit(&self, port: &dyn Accept, log: &slog::Logger) -> io::Result<()> {
-        if port.addresses().iter().all(|address| address.ip().to_canonical().is_loopback()) {
+        if are_loopback(port.addresses()) {
             return Ok(());
         }
         let earlier = self.openness();
-        self.admit_other_hosts(port).map_err(io::Error::other)?;
+        let has_tls = port.acceptor().is_some();
+        self.allow_other_hosts(has_tls).map_err(io::Error::other)?;
+        let opened = if has_tls { &self.has_tls_port } else { &self.has_plain_port };
+        opened.store(true, Ordering::Relaxed);
         if let Some(openness) = self.openness().filter(|openness| Some(*openness) != earlier) {
             slog::warn!(log, "this process {}", openness.description());
         }
         Ok(())
     }
 
+    /// Fails if [`admit`](Self::admit) would refuse a TCP port at `endpoint`.
+    pub(super) async fn check_address(
+        &self,
+        endpoint: &Endpoint,
+        has_tls: bool,
+    ) -> Result<(), &'static str> {
+        let Err(advice) = self.allow_other_hosts(has_tls) else { return Ok(()) };
+        // Binding reports a name that does not resolve.
+        let mut addresses = TcpNet.addresses(endpoint).await.unwrap_or_default();
+        addresses.extend(endpoint.to_string().parse::<SocketAddr>());
+        if are_loopback(&addresses) { Ok(()) } else { Err(advice) }
+    }
+
     #[cfg_attr(not(feature = "tls"), expect(unused_variables, reason = "no port has TLS"))]
-    fn admit_other_hosts(&self, port: &dyn Accept) -> Result<(), &'static str> {
+    fn allow_other_hosts(&self, has_tls: bool) -> Result<(), &'static str> {
         #[cfg(feature = "tls")]
-        match (&self.tls, port.acceptor()) {
-            (Some(tls), Some(_)) if tls.has_chosen_members() => {
-                self.has_tls_port.store(true, Ordering::Relaxed);
-                return Ok(());
-            }
-            (Some(_), Some(_)) => return Err(NEEDS_MEMBERS),
-            (Some(_), None) if !self.is_insecure => return Err(NEEDS_HTTPS),
-            _ => {}
+        match &self.tls {
+            Some(tls) if has_tls => return tls.has_chosen_members().ok_or(NEEDS_MEMBERS),
+            Some(_) => return self.is_insecure.ok_or(NEEDS_HTTPS),
+            None => {}
         }
-        if !self.is_insecure {
-            return Err(NEEDS_TLS);
-        }
-        self.has_plain_port.store(true, Ordering::Relaxed);
-        Ok(())
+        self.is_insecure.ok_or(NEEDS_TLS)
     }
 
     /// Returns the choice that lets the most hosts in, if there is any.
@@ -81,4 +91,8 @@ impl Exposure {
         }
         self.has_plain_port.load(Ordering::Relaxed).then_some(Openness::Insecure)
     }
+}
+
+fn are_loopback(addresses: &[SocketAddr]) -> bool {
+    addresses.iter().all(|address| address.ip().to_canonical().is_loopback())
 }

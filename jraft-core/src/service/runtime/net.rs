@@ -71,6 +71,8 @@ impl NetSettings {
         // These are unused without the features `tls` and `bolt`.
         let _ = (&loops, self.is_insecure);
         #[cfg(feature = "bolt")]
+        let is_tcp = self.transport.is_none();
+        #[cfg(feature = "bolt")]
         let transport = self.transport.unwrap_or_else(|| Transport::Streams(Arc::new(TcpNet)));
         #[cfg(not(feature = "bolt"))]
         let transport = (self.transport)
@@ -88,6 +90,8 @@ impl NetSettings {
         };
         Ok(SharedNet {
             transport,
+            #[cfg(feature = "bolt")]
+            is_tcp,
             #[cfg(feature = "bolt")]
             options: options.clone(),
             #[cfg(feature = "bolt")]
@@ -115,6 +119,8 @@ impl NetSettings {
 /// The network of a runtime.
 pub(in crate::service) struct SharedNet {
     transport: Transport,
+    #[cfg(feature = "bolt")]
+    is_tcp: bool,
     #[cfg(feature = "bolt")]
     options: RuntimeOptions,
     #[cfg(feature = "bolt")]
@@ -159,7 +165,8 @@ impl SharedNet {
                     net,
                     self.options.clone(),
                 );
-                let (exposure, log) = (Arc::clone(&self.exposure), env.log.clone());
+                let exposure = Arc::clone(&self.exposure);
+                let log = env.log.clone();
                 let bolt = bolt.with_port_check(Arc::new(move |port| exposure.admit(port, &log)));
                 let bolt = bolt.with_observed_addrs(&self.observed_addrs);
                 Arc::new(bolt.with_member_names(&self.member_names).with_loops(&self.loops))
@@ -167,6 +174,21 @@ impl SharedNet {
             Transport::Memory(network) => network.factory(env),
             Transport::Factory(factory) => Arc::clone(factory),
         }
+    }
+
+    /// Fails if a Raft port at `endpoint` would be open to anyone.
+    #[cfg(feature = "bolt")]
+    pub(in crate::service) async fn check_exposure(
+        &self,
+        endpoint: &Endpoint,
+    ) -> Result<(), jraft_spi::rpc::RpcError> {
+        if !self.is_tcp {
+            return Ok(());
+        }
+        let has_tls = self.own_identity().is_some();
+        self.exposure.check_address(endpoint, has_tls).await.map_err(|advice| {
+            jraft_spi::rpc::RpcError::Listen { endpoint: endpoint.clone(), reason: advice.into() }
+        })
     }
 
     /// Returns the network for the application's own server: TCP, with the TLS of this runtime.
