@@ -77,6 +77,22 @@ fn files_are_private_and_never_replaced() {
 }
 
 #[test]
+fn key_that_was_pasted_into_a_variable_is_not_printed() {
+    let dir = with_credentials();
+    for (variable, file) in
+        [("JRAFT_CREDENTIAL", "admin"), ("JRAFT_KEY", "admin"), ("JRAFT_SECRET_FILE", "secret")]
+    {
+        let content = std::fs::read_to_string(dir.path().join(file)).unwrap();
+        for line in ["--help", "127.0.0.1:1 status"] {
+            let output =
+                process::run(admin_command().env(variable, &content).args(line.split(' ')));
+            let text = format!("{output:?}");
+            assert!(content.lines().all(|line| !text.contains(line)), "{variable} {line}: {text}");
+        }
+    }
+}
+
+#[test]
 fn flag_overrides_variable_of_another_identity() {
     let dir = with_credentials();
     let mut command = admin_command();

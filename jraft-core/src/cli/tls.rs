@@ -20,6 +20,7 @@ pub struct TlsArgs {
     secret: Option<PathBuf>,
     /// Use TLS with the credential in this file, from `jraft-admin new-credential`
     #[arg(long, global = true, value_name = "FILE", conflicts_with_all = ["secret", "cert"])]
+    #[arg(hide_env_values = true)]
     credential: Option<PathBuf>,
     /// Use TLS with this certificate of your own CA (PEM). That of a member must be valid for
     /// servers and clients
@@ -27,6 +28,7 @@ pub struct TlsArgs {
     cert: Option<PathBuf>,
     /// The private key of the certificate (PEM)
     #[arg(long, global = true, value_name = "FILE", requires = "cert")]
+    #[arg(hide_env_values = true)]
     key: Option<PathBuf>,
     /// The trusted CA certificates (PEM)
     #[arg(long, global = true, value_name = "FILE", requires = "cert")]

@@ -126,6 +126,7 @@ fn weak_or_damaged_secret_is_refused_and_not_quoted() {
         }
         for (files, expected) in [
             (TlsFiles::secret(secret.trim()), "in place of a path"),
+            (TlsFiles::credential(credential.credential(Role::Admin, None).unwrap()), "in place"),
             (TlsFiles::credential(fixture.write("s", &secret)), "this is a secret"),
         ] {
             let error = fixture.error_of(files);

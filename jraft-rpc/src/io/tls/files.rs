@@ -228,8 +228,8 @@ pub enum TlsError {
          does not end in `jraft`"
     )]
     InvalidCredentialName(String),
-    /// A secret was passed instead of the path of its file.
-    #[error("a secret was given in place of a path: write it to a file, and pass the file's name")]
+    /// A secret, a credential or a key was passed instead of the path of its file.
+    #[error("a file's content was given in place of a path: save it, and pass the file's name")]
     SecretAsPath,
     /// [`TlsFiles::server_name`] is malformed.
     #[error("server name {0:?} is not a valid DNS name")]

@@ -34,7 +34,7 @@ impl PemFiles {
 /// Reads a file in UTF-8, or with a byte order mark.
 pub(super) fn read_text(path: &Path) -> Result<String, TlsError> {
     // Any other error would show the path.
-    if path.to_str().is_some_and(secret::is_in) {
+    if path.to_str().is_some_and(|path| secret::is_in(path) || path.contains("-----BEGIN")) {
         return Err(TlsError::SecretAsPath);
     }
     let io_error = |error| TlsError::file(path, error);

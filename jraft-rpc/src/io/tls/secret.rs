@@ -121,6 +121,7 @@ impl Secrets {
     ///
     /// # Errors
     /// Fails if `name` is no DNS name or is reserved, or if a client has none.
+    #[expect(clippy::missing_panics_doc, reason = "`parse` refuses a file without a secret")]
     pub fn credential(&self, role: Role, name: Option<&str>) -> Result<String, TlsError> {
         let role_name = match role {
             Role::Admin => Some(ADMIN_NAME),
