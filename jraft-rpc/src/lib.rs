@@ -50,6 +50,7 @@ pub mod internal {
     pub use crate::io::{
         Acceptor, Authenticated, HostCheck, PeerIdentity, PendingConnections, PendingSlot, PipeNet,
     };
+    pub use crate::log_limit::LogLimit;
     pub use crate::member_names::MemberNames;
     pub use crate::observed_addrs::ObservedAddrs;
 }

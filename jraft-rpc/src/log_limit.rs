@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 /// While messages keep arriving, the interval grows to ten seconds, because a misconfigured client
 /// may retry for months.
 #[derive(Debug, Default)]
-pub(crate) struct LogLimit(Mutex<State>);
+pub struct LogLimit(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -22,7 +22,7 @@ struct State {
 
 impl LogLimit {
     /// If a message may be logged now, returns the number suppressed since the last one.
-    pub(crate) fn try_acquire(&self, now: MonoTime) -> Option<u64> {
+    pub fn try_acquire(&self, now: MonoTime) -> Option<u64> {
         let mut state = self.0.lock();
         if now < state.next_allowed_at {
             state.suppressed += 1;

@@ -307,8 +307,8 @@ fn status_port_requires_member_or_admin_certificate() {
             let (head, body) = response.split_once("\r\n\r\n").unwrap();
             let (status, text) = match path {
                 "/livez" => (200, "ok\n"),
-                "/readyz" => (503, "not ok: details require a member or admin certificate\n"),
-                _ => (403, "a member or admin certificate is required\n"),
+                "/readyz" => (503, "not ok: details require a monitor's certificate\n"),
+                _ => (403, "a monitor's certificate is required\n"),
             };
             assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{path}: {response}");
             assert_eq!(body, text, "{path}");

@@ -147,7 +147,8 @@ impl InventoryHealth {
                     && self.processes.iter().all(|process| !process.reachable) =>
             {
                 return "No process responds. Check that they run, that these are their Raft \
-                        addresses, and that they use the same protocol (bolt or gRPC)."
+                        addresses, and that you use their secret or a credential, if they have \
+                        TLS, and their protocol (bolt or gRPC)."
                     .to_owned();
             }
             ([], None) if self.processes.iter().any(|process| !process.warnings.is_empty()) => {

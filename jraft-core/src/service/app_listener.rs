@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
-use jraft_rpc::internal::{Acceptor, Authenticated, PendingConnections, PendingSlot};
+use jraft_rpc::internal::{Acceptor, Authenticated, LogLimit, PendingConnections, PendingSlot};
 use jraft_rpc::{Accept, Accepted, Stream};
 use jraft_spi::Endpoint;
 use jraft_spi::env::{BoxFuture, Env};
@@ -28,6 +28,8 @@ pub struct AppListener {
     acceptor: Option<Arc<dyn Acceptor>>,
     incoming: BoxStream<'static, (Accepted, PendingSlot)>,
     handshakes: FuturesUnordered<BoxFuture<'static, Option<Connection>>>,
+    env: Env,
+    refusals: LogLimit,
 }
 
 /// The other end of a connection to an [`AppListener`].
@@ -73,8 +75,10 @@ impl Runtime {
         Ok(AppListener {
             address: Endpoint::new(endpoint.host(), port.port()),
             acceptor: port.acceptor(),
-            incoming: incoming(port, env),
+            incoming: incoming(port, env.clone()),
             handshakes: FuturesUnordered::new(),
+            env,
+            refusals: LogLimit::default(),
         })
     }
 }
@@ -94,7 +98,7 @@ impl AppListener {
             tokio::select! {
                 biased;
                 Some(outcome) = self.handshakes.next() => {
-                    if let Some(connection) = outcome {
+                    if let Some(connection) = outcome.filter(|(_, caller)| self.admits(caller)) {
                         return connection;
                     }
                 }
@@ -104,6 +108,17 @@ impl AppListener {
                 }
             }
         }
+    }
+
+    fn admits(&self, Caller { address, identity }: &Caller) -> bool {
+        let refused = identity.as_ref().filter(|identity| !identity.has_access(Access::Anyone));
+        if let Some(identity) = refused
+            && let Some(suppressed) = self.refusals.try_acquire(self.env.clock.now())
+        {
+            slog::warn!(self.env.log, "closed a connection of {identity}, which is no client";
+                "port" => %self.address, "from" => address, "suppressed" => suppressed);
+        }
+        refused.is_none()
     }
 }
 
@@ -120,9 +135,7 @@ async fn authenticate(
         () = slot.evicted() => return None,
         result = acceptor.handshake(stream, &address) => result.ok()?,
     };
-    let identity = peer.map(|peer| peer.identity);
-    let is_allowed = identity.as_ref().is_none_or(|identity| identity.has_access(Access::Anyone));
-    is_allowed.then_some((stream, Caller { address, identity }))
+    Some((stream, Caller { address, identity: peer.map(|peer| peer.identity) }))
 }
 
 /// Returns the connections of `port`, without end. Only a bounded number of them can hold their

@@ -101,18 +101,18 @@ impl Routes {
         Ok(response)
     }
 
-    /// Serves a client that has neither a member nor an admin certificate. It gets only the results
+    /// Serves a client that may not read the status. It gets only the results
     /// of health probes, without details.
     async fn route_unauthorized(self: &Arc<Self>, request: &Request<Incoming>) -> Reply {
         if !is_probe(request) {
-            let reason = "a member or admin certificate is required";
+            let reason = "a monitor's certificate is required";
             return Reply::error(StatusCode::FORBIDDEN, reason);
         }
         let reply = self.route(request).await;
         match reply.status {
             StatusCode::OK => Reply::ok(TEXT, "ok\n"),
             StatusCode::SERVICE_UNAVAILABLE => {
-                Reply::error(reply.status, "not ok: details require a member or admin certificate")
+                Reply::error(reply.status, "not ok: details require a monitor's certificate")
             }
             _ => reply,
         }
