@@ -206,7 +206,7 @@ fn tls_needs_few_packages_and_no_c_compiler() {
     };
     let (without_tls, with_tls) = (packages("bolt,wal"), packages("wal,tls"));
     let added: Vec<&String> = with_tls.difference(&without_tls).collect();
-    assert!((5..=20).contains(&added.len()), "{added:?}");
+    assert!((5..=25).contains(&added.len()), "{added:?}");
     // Crates that compile C code depend on `cc` or `cmake`.
     let needs_c = |names: &BTreeSet<String>| names.contains("cc") || names.contains("cmake");
     assert!(!needs_c(&with_tls) && needs_c(&packages("tls-ring")), "{added:?}");

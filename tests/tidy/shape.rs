@@ -103,8 +103,8 @@ fn imports_from_hidden_crates(file: &Source) -> Vec<String> {
         .collect()
 }
 
-/// The hidden modules of `jraft-core`.
-const HIDDEN_MODULES: [&str; 2] = ["pub mod internal;", "pub mod timer;"];
+/// What `jraft-core` may hide: two modules, and macros, which Rust exports only at the root.
+const HIDDEN_ITEMS: [&str; 3] = ["pub mod internal;", "pub mod timer;", "#[macro_export]"];
 /// The conditions of the hooks that exist only for the simulator or the fuzz targets.
 const HOOK_CONDITIONS: [&str; 2] = ["#[cfg(feature = \"sim\")]", "#[cfg(any(test, fuzzing))]"];
 /// A file that is compiled only for the simulator and for tests.
@@ -118,8 +118,8 @@ fn stray_hidden_items(files: &[Source]) -> Vec<String> {
         let lines: Vec<&str> = file.text.lines().map(str::trim).collect();
         for (index, _) in lines.iter().enumerate().filter(|(_, line)| **line == "#[doc(hidden)]") {
             let is_hook = lines[..index].last().is_some_and(|line| HOOK_CONDITIONS.contains(line));
-            let is_module = lines.get(index + 1).is_some_and(|line| HIDDEN_MODULES.contains(line));
-            if !is_hook && !is_module && file.path != RAW_GROUP_FILE {
+            let is_listed = lines.get(index + 1).is_some_and(|line| HIDDEN_ITEMS.contains(line));
+            if !is_hook && !is_listed && file.path != RAW_GROUP_FILE {
                 findings.push(format!("{}:{}: move this item to `internal`", file.path, index + 1));
             }
         }

@@ -1,5 +1,10 @@
 //! The arguments that the member of a group and the machine of a cluster have in common.
-#![allow(missing_docs, clippy::missing_errors_doc, reason = "only `process_args` uses this")]
+#![allow(
+    missing_docs,
+    clippy::missing_errors_doc,
+    clippy::missing_panics_doc,
+    reason = "only `process_args` uses this"
+)]
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use jraft_spi::Endpoint;
@@ -65,16 +70,21 @@ macro_rules! process_args {
 
         impl $name {
             fn process_settings(&self) -> $crate::internal::cli::ProcessSettings<'_> {
-                let Self { raft, status, log_level, set, insecure, tls, access, .. } = self;
-                let (status, log_level, is_insecure) = (status.as_deref(), *log_level, *insecure);
                 $crate::internal::cli::ProcessSettings {
-                    raft, status, log_level, set, is_insecure, tls, access
+                    raft: &self.raft,
+                    status: self.status.as_deref(),
+                    log_level: self.log_level,
+                    set: &self.set,
+                    is_insecure: self.insecure,
+                    tls: &self.tls,
+                    access: &self.access,
                 }
             }
         }
     };
 }
 
+#[must_use]
 pub fn log_level_parser() -> impl TypedValueParser<Value = Level> {
     let parse = |name: String| name.parse().expect("slog knows each of the levels");
     PossibleValuesParser::new(["error", "warn", "info", "debug"]).map(parse)

@@ -9,6 +9,7 @@ use std::time::Duration;
 use jraft_core::{Runtime, TlsFiles, block_on};
 use jraft_test_support::certificates::{Authority, certificate_params, write_tls_files};
 use jraft_test_support::files::{UTF8_BOM, utf16_with_bom};
+use jraft_test_support::ports::ReservedPort;
 use jraft_test_support::process::run;
 use redis::cluster::ClusterClient;
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
@@ -95,8 +96,6 @@ fn serve_rejects_unprotected_addresses() {
         (remote, local, &[], "add --password-file"),
         (remote, local, &["--password-file", &empty], "must have 1 to 512 bytes"),
         (remote, local, &["--password-file", &password], "cannot listen on 192.0.2.1:1"),
-        (local, remote, &["--password-file", &password], "add --cert"),
-        (local, local, &["--raft-listen", "0.0.0.0:2"], "add --cert"),
         (remote, remote, &["--insecure"], "cannot listen on 192.0.2.1:1"),
     ] {
         let mut command = program();
@@ -106,6 +105,20 @@ fn serve_rejects_unprotected_addresses() {
         assert!(!output.status.success() && stderr.contains(expected), "{listen} {raft}: {stderr}");
     }
     assert!(!dir.path().join("data").exists());
+}
+
+#[test]
+fn password_does_not_open_raft_port() {
+    let dir = tempfile::tempdir().unwrap();
+    let password = password_file(dir.path(), "secret");
+    let ports = [ReservedPort::new(), ReservedPort::new()];
+    let [listen, raft] = ports.each_ref().map(ReservedPort::address);
+    let mut command = program();
+    command.args(["serve", "--listen", &listen, "--raft", &raft, "--password-file", &password]);
+    command.args(["--raft-listen", &raft.replace("127.0.0.1", "0.0.0.0")]);
+    let output = run(command.arg("--data").arg(dir.path().join("data")));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains("jraft-admin new-secret"), "{stderr}");
 }
 
 #[test]

@@ -27,6 +27,7 @@ async fn own_server(member: jraft_core::cli::Member) -> TestResult {
     Ok(())
 }
 
+#[expect(clippy::let_and_return, reason = "the book shows this line")]
 fn with_secret(me: &str) -> RaftGroupBuilder {
     let builder = RaftGroupService::builder("orders", me).secret("jraft.secret");
     builder

@@ -36,10 +36,16 @@ fn replace(db: &Connection) -> Result<()> {
         let original = Box::into_raw(Box::<Original>::default()).cast();
         // SAFETY: The connection is open. It owns `original` from here on, even after an error.
         let code = unsafe {
-            let (db, name, any_number) = (db.handle(), name.as_ptr(), -1);
-            let (call, free) = (Some(printf as _), Some(free as _));
             ffi::sqlite3_create_function_v2(
-                db, name, any_number, flags, original, call, None, None, free,
+                db.handle(),
+                name.as_ptr(),
+                /* any number of arguments */ -1,
+                flags,
+                original,
+                Some(printf),
+                None,
+                None,
+                Some(free),
             )
         };
         if code != ffi::SQLITE_OK {
