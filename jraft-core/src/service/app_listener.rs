@@ -13,6 +13,7 @@ use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::identity::{Access, Identity};
 use jraft_spi::rpc::RpcError;
 
+use super::connection_quota::ConnectionQuota;
 use super::{Runtime, StartError};
 
 /// How long a port waits after it has failed to accept a connection.
@@ -29,6 +30,7 @@ pub struct AppListener {
     incoming: BoxStream<'static, (Accepted, PendingSlot)>,
     handshakes: FuturesUnordered<BoxFuture<'static, Option<Connection>>>,
     env: Env,
+    quota: ConnectionQuota,
     refusals: LogLimit,
 }
 
@@ -51,6 +53,9 @@ impl Runtime {
     /// The port is protected like the Raft port. With TLS, it presents this process's certificate,
     /// follows its rotation, and accepts only the certificates of clients, admins and members.
     /// Without TLS, any but a loopback address needs [`insecure`](crate::RuntimeBuilder::insecure).
+    ///
+    /// The port uses at most a quarter of the limit on open files, and closes further connections.
+    /// With TLS, one client gets at most half of them.
     ///
     /// `address` has the form `host:port`. With port 0, the operating system chooses a free port.
     ///
@@ -75,6 +80,7 @@ impl Runtime {
         Ok(AppListener {
             address: Endpoint::new(endpoint.host(), port.port()),
             acceptor: port.acceptor(),
+            quota: ConnectionQuota::new(capacity_beside_handshakes(port.connection_limit())),
             incoming: incoming(port, env.clone()),
             handshakes: FuturesUnordered::new(),
             env,
@@ -98,7 +104,7 @@ impl AppListener {
             tokio::select! {
                 biased;
                 Some(outcome) = self.handshakes.next() => {
-                    if let Some(connection) = outcome.filter(|(_, caller)| self.admits(caller)) {
+                    if let Some(connection) = outcome.and_then(|connection| self.admit(connection)) {
                         return connection;
                     }
                 }
@@ -110,16 +116,27 @@ impl AppListener {
         }
     }
 
-    fn admits(&self, Caller { address, identity }: &Caller) -> bool {
-        let refused = identity.as_ref().filter(|identity| !identity.has_access(Access::Anyone));
-        if let Some(identity) = refused
+    fn admit(&mut self, (stream, caller): Connection) -> Option<Connection> {
+        let identity = caller.identity.as_deref();
+        let admitted = match identity {
+            Some(identity) if !identity.has_access(Access::Anyone) => Err("it is no client"),
+            _ => self.quota.admit(stream, identity.map(Identity::to_string)),
+        };
+        if let Err(reason) = admitted
             && let Some(suppressed) = self.refusals.try_acquire(self.env.clock.now())
         {
-            slog::warn!(self.env.log, "closed a connection of {identity}, which is no client";
-                "port" => %self.address, "from" => address, "suppressed" => suppressed);
+            slog::warn!(self.env.log, "closed a connection to {}: {reason}", self.address;
+                "from" => &caller.address, "name" => identity.map(Identity::to_string),
+                "suppressed" => suppressed);
         }
-        refused.is_none()
+        Some((admitted.ok()?, caller))
     }
+}
+
+/// The Raft port may take `connection_limit` file descriptors, which are half of all. This port
+/// takes half as many, so that the log can still create files and the secret can be read again.
+fn capacity_beside_handshakes(connection_limit: usize) -> usize {
+    (connection_limit / 2).saturating_sub(PendingConnections::capacity_for(connection_limit))
 }
 
 async fn authenticate(

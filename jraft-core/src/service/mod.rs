@@ -9,6 +9,8 @@ pub(crate) mod app_listener;
 pub(crate) mod backup_dir;
 mod block_on;
 mod builder;
+#[cfg(feature = "bolt")]
+mod connection_quota;
 mod engine;
 mod error;
 mod group_service;
