@@ -99,6 +99,16 @@ impl StartPlan {
         Ok((engine, workers))
     }
 
+    /// Fails if the port would be refused. Opening the data may convert it, after which the
+    /// previous build cannot start again.
+    #[cfg_attr(not(feature = "bolt"), expect(clippy::unused_async, reason = "there is no port"))]
+    async fn take_listen_address(&mut self) -> Result<Endpoint, StartError> {
+        let address = self.listen.take().unwrap_or_else(|| self.id.peer.endpoint().clone());
+        #[cfg(feature = "bolt")]
+        self.runtime.inner().net.check_exposure(&address).await?;
+        Ok(address)
+    }
+
     /// Opens the node, adds it to the listener at its address, and starts it.
     pub(super) async fn execute(
         mut self,
@@ -108,10 +118,7 @@ impl StartPlan {
         let net = &self.runtime.inner().net;
         let client = net.member_client(&self.event_loop, self.id.peer.endpoint());
         let factory = net.factory(&self.env);
-        let listen_address = self.listen.take().unwrap_or_else(|| self.id.peer.endpoint().clone());
-        // Opening the data may convert it, after which the previous build cannot start again.
-        #[cfg(feature = "bolt")]
-        net.check_exposure(&listen_address).await?;
+        let listen_address = self.take_listen_address().await?;
         let (engine, workers) = self.start_log_workers().await?;
 
         let parts = NodeParts {
