@@ -92,6 +92,13 @@ fn secret_or_explicit_choice_opens_the_port_and_status_shows_the_choice() {
     let shared = on_all_interfaces().secret(&secret).runtime(&Runtime::new().unwrap());
     assert_refused(start(shared), "call them on `Runtime::builder()`");
 
+    let rotating = dir.path().join("rotating");
+    let next = Secrets::generate(SystemTime::UNIX_EPOCH).unwrap();
+    std::fs::write(&rotating, std::fs::read_to_string(&secret).unwrap() + &next).unwrap();
+    let runtime = Runtime::builder().secret(rotating).build().unwrap();
+    let _member = start(on_all_interfaces().runtime(&runtime)).unwrap();
+    assert!(warnings(&runtime).starts_with("has not completed the rotation of the secret"));
+
     let migrating = TlsFiles::secret(&secret).plain(PlaintextPolicy::Accept);
     for (runtime, expected) in [
         (Runtime::builder().secret(&secret).insecure(), ""),

@@ -203,7 +203,7 @@ impl<'a> Subject<'a> {
         let Some(node) = self.group.nodes.get(member) else {
             return self.problem_of_unlisted(member);
         };
-        let process = self.inventory.process_reports.get(address).copied().unwrap_or_default();
+        let process = self.inventory.process_reports.get(address).cloned().unwrap_or_default();
         // A write that waits for space is incomplete too.
         let stall = process.disk_problem(address).filter(|_| node.status.disk_full.is_none());
         stall

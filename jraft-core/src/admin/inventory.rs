@@ -67,7 +67,7 @@ impl Inventory {
         let process = runtime.process_report();
         let nodes = selected.map_or_else(|| runtime.nodes(), |group| runtime.nodes_of(group));
         for node in nodes {
-            inventory.process_reports.insert(node.id().endpoint().clone(), process);
+            inventory.process_reports.insert(node.id().endpoint().clone(), process.clone());
             inventory.add(node.report(), selected.map(|_| node.metrics()));
         }
         inventory
@@ -75,9 +75,30 @@ impl Inventory {
 
     /// Returns what an operator should know about the TLS of `process`.
     pub fn access_warnings(&self, process: &Endpoint) -> impl Iterator<Item = String> {
-        let report = self.process_reports.get(process).copied().unwrap_or_default();
+        let report = self.process_reports.get(process).cloned().unwrap_or_default();
         let openness = report.openness.map(|openness| openness.description().to_owned());
-        openness.into_iter().chain(report.certificate_warning())
+        let rotation = (report.secret_ids.len() > 1).then(|| {
+            let ids = report.secret_ids.join(", then ");
+            format!("has not completed the rotation of the secret: it trusts {ids}")
+        });
+        let conflict = self.secret_conflict(process);
+        [openness, report.certificate_warning(), conflict.or(rotation)].into_iter().flatten()
+    }
+
+    /// Describes each process that would refuse a new connection of another one, because a step of
+    /// a rotation was skipped. Their open connections hide that until one of them restarts.
+    pub fn secret_conflicts(&self) -> impl Iterator<Item = String> {
+        let describe = |process| Some(format!("{process} {}", self.secret_conflict(process)?));
+        self.process_reports.keys().filter_map(describe)
+    }
+
+    fn secret_conflict(&self, process: &Endpoint) -> Option<String> {
+        let trusted = &self.process_reports.get(process)?.secret_ids;
+        let is_unknown = |id| !trusted.is_empty() && !trusted.contains(id);
+        let mut reports = self.process_reports.iter();
+        let (other, _) =
+            reports.find(|(_, report)| report.secret_ids.first().is_some_and(is_unknown))?;
+        Some(format!("lacks the secret with which {other} signs: give both the same file"))
     }
 
     /// Adds a node, and marks its process as listed.

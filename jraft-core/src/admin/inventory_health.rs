@@ -35,9 +35,9 @@ pub struct InventoryHealth {
     pub groups: Vec<GroupHealth>,
     #[serde(skip)]
     collected_at: MonoTime,
-    /// See [`Inventory::unreadable_processes`].
+    /// Why no process may restart, whatever its groups.
     #[serde(skip)]
-    unreadable_processes: Vec<String>,
+    restart_obstacles: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -103,7 +103,9 @@ impl InventoryHealth {
             problems: shared_problems(&groups),
             groups,
             collected_at: now,
-            unreadable_processes: inventory.unreadable_processes(),
+            restart_obstacles: (inventory.unreadable_processes().into_iter())
+                .chain(inventory.secret_conflicts())
+                .collect(),
         };
         health.summary = health.summarize(inventory.selected.as_ref());
         health
@@ -116,8 +118,8 @@ impl InventoryHealth {
 
     /// Returns why `process`, or with `None` some process, must not be stopped now.
     pub fn restart_problems(&self, process: Option<&Endpoint>) -> Vec<String> {
-        if !self.unreadable_processes.is_empty() {
-            return self.unreadable_processes.clone();
+        if !self.restart_obstacles.is_empty() {
+            return self.restart_obstacles.clone();
         }
         if self.groups.is_empty() {
             return vec![self.summary.clone()];

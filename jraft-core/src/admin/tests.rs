@@ -85,6 +85,28 @@ fn no_restart_is_permitted_while_a_report_cannot_be_decoded() {
 }
 
 #[test]
+fn skipped_step_of_a_rotation_is_named_and_forbids_restarts() {
+    const INCOMPLETE: &str =
+        "has not completed the rotation of the secret: it trusts new, then old";
+    const LACKS: &str = "lacks the secret with which a:1 signs: give both the same file";
+    for (of_others, of_c, warning, can_restart) in [
+        ("new", "new", "", true),
+        ("new", "", "", true),
+        ("old new", "old", "", true),
+        ("new", "new old", INCOMPLETE, true),
+        ("new old", "old", LACKS, false),
+    ] {
+        let mut inventory = healthy_inventory();
+        for (process, ids) in [("a:1", of_others), ("b:1", of_others), ("c:1", of_c)] {
+            let report = inventory.process_reports.entry(process.parse().unwrap()).or_default();
+            report.secret_ids = ids.split_whitespace().map(str::to_owned).collect();
+        }
+        assert_eq!(String::from_iter(inventory.access_warnings(&"c:1".parse().unwrap())), warning);
+        assert_eq!(assess(&inventory).restart_problems(None).is_empty(), can_restart, "{of_c}");
+    }
+}
+
+#[test]
 fn reason_that_a_warning_quotes_is_not_repeated() {
     let warning = "no leader since it started: the database is lost";
     let mut inventory = healthy_inventory();

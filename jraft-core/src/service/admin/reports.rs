@@ -47,7 +47,7 @@ pub(crate) struct Page {
 }
 
 /// What the nodes of a process have in common.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ProcessReport {
     /// Whether the process is a machine of a sharded cluster.
     pub is_machine: bool,
@@ -61,6 +61,10 @@ pub struct ProcessReport {
     /// Whom it lets in from other hosts without a role. 00c3e06d does not send this.
     #[serde(default)]
     pub openness: Option<Openness>,
+    /// The public names of the secrets that it trusts. The first one signs. 00c3e06d does not send
+    /// this.
+    #[serde(default)]
+    pub secret_ids: Vec<String>,
 }
 
 /// A choice by which a port that other hosts can reach admits more than the listed roles.

@@ -98,6 +98,7 @@ impl Runtime {
             certificate_valid_for: self.inner.net.certificate_expiry().map(valid_for),
             certificate_lifetime: self.inner.net.certificate_lifetime(),
             openness: self.inner.net.openness(),
+            secret_ids: self.inner.net.secret_ids(),
             disk_stall: stalls.max().unwrap_or_default(),
         }
     }

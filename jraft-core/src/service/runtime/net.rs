@@ -215,6 +215,13 @@ impl SharedNet {
         None
     }
 
+    pub(super) fn secret_ids(&self) -> Vec<String> {
+        #[cfg(feature = "tls")]
+        return self.tls.as_ref().map(|tls| tls.secret_ids()).unwrap_or_default();
+        #[cfg(not(feature = "tls"))]
+        Vec::new()
+    }
+
     /// Returns when the certificate of this process expires, in Unix seconds.
     pub(super) fn certificate_expiry(&self) -> Option<u64> {
         #[cfg(feature = "tls")]

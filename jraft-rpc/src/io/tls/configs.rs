@@ -34,6 +34,7 @@ pub(super) struct TlsConfigs {
     pub(super) own_validity: Validity,
     /// The validity of the trusted CA that expires first.
     pub(super) ca_validity: Validity,
+    pub(super) secret_ids: Vec<String>,
 }
 
 impl TlsConfigs {
@@ -44,7 +45,8 @@ impl TlsConfigs {
         let secrets = Secrets::parse(&text.key, &files.key)?;
         let own = secrets.member_certificate(&files.host_names)?;
         let ca_certs = secrets.trusted_certificates();
-        Self::from_pem(files, &PemFiles { certificate: own.clone(), key: own, ca_certs }, env)
+        let pem = PemFiles { certificate: own.clone(), key: own, ca_certs };
+        Ok(Self { secret_ids: secrets.ids(), ..Self::from_pem(files, &pem, env)? })
     }
 
     /// Parses the files, and checks that the certificate, key and CAs are consistent.
@@ -84,6 +86,7 @@ impl TlsConfigs {
             own_validity: trust_store.first_to_expire(&chain),
             ca_validity: trust_store.first_to_expire(&ca_certs),
             own_chain: chain,
+            secret_ids: Vec::new(),
             trust_store,
         })
     }

@@ -101,6 +101,11 @@ impl TlsNet {
         Arc::clone(&self.shared.active_config().own_identity)
     }
 
+    /// Returns the public names of the secrets that this process trusts. The first one signs.
+    pub fn secret_ids(&self) -> Vec<String> {
+        self.shared.active_config().configs.secret_ids.clone()
+    }
+
     /// Returns when the certificate chain of this process expires, in Unix seconds.
     pub fn expiry(&self) -> u64 {
         self.shared.active_config().configs.own_validity.expiry_secs

@@ -61,6 +61,8 @@ pub struct Secrets {
 }
 
 struct Authority {
+    /// The start of its public key, in hex.
+    id: String,
     created_secs: u64,
     certificate: String,
     issuer: Issuer<'static, Key>,
@@ -148,6 +150,10 @@ impl Secrets {
         self.issue(&self.authorities[0], names, usages)
     }
 
+    pub(super) fn ids(&self) -> Vec<String> {
+        self.authorities.iter().map(|authority| authority.id.clone()).collect()
+    }
+
     pub(super) fn trusted_certificates(&self) -> String {
         self.authorities.iter().map(|authority| authority.certificate.as_str()).collect()
     }
@@ -225,12 +231,13 @@ impl Crypto {
         let expander = self.sha256.hkdf_provider.extract_from_secret(None, secret.as_bytes());
         let key = self.key(expand(&*expander, &[b"jraft CA"]));
         // The name differs between secrets, so that a verifier finds the right CA.
-        let mut params = key.params(&format!("jraft secret {}", hex(&key.public[..8])));
+        let id = hex(&key.public[..8]);
+        let mut params = key.params(&format!("jraft secret {id}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let certificate = params.self_signed(&key).expect("the parameters are valid");
         let certificate = encode("CERTIFICATE", certificate.der());
-        Ok(Authority { created_secs, certificate, issuer: Issuer::new(params, key) })
+        Ok(Authority { id, created_secs, certificate, issuer: Issuer::new(params, key) })
     }
 
     fn key(&self, seed: [u8; 32]) -> Key {

@@ -90,6 +90,7 @@ impl ClusterStatus {
             settings: placement.settings,
             is_balanced: placement.is_balanced(&space),
             warnings: warnings(survey, &space),
+            secret_conflicts: survey.inventory.secret_conflicts().collect(),
             ..Self::default()
         };
         let links = BrokenLinks::new(survey.machines.values().flatten());

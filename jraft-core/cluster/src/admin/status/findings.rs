@@ -34,7 +34,7 @@ pub(super) fn of_machine(survey: &Survey, address: &Endpoint) -> Vec<Finding> {
         Ok(report) => report,
         Err(error) => return vec![of_unreachable(survey, address, &error.to_string())],
     };
-    let process = survey.inventory.process_reports.get(address).copied().unwrap_or_default();
+    let process = survey.inventory.process_reports.get(address).cloned().unwrap_or_default();
     let stall = process.disk_problem(address).map(Finding::from);
     let fault = stall.or_else(|| own_fault(report));
 

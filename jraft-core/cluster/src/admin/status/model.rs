@@ -48,6 +48,9 @@ pub struct ClusterStatus {
     pub groups: Vec<GroupStatus>,
     /// The latest events that one of the machines that have run longest has logged, oldest first.
     pub events: Vec<Event>,
+    /// The machines that would refuse another one after its restart.
+    #[serde(skip)]
+    pub(super) secret_conflicts: Vec<String>,
 }
 
 /// The state of one machine.
@@ -174,7 +177,7 @@ impl ClusterStatus {
         if self.machines.is_empty() {
             return vec![self.summary.clone()];
         }
-        let mut problems = Vec::new();
+        let mut problems = self.secret_conflicts.clone();
         for MachineStatus { address, needed_by, is_up, .. } in &self.machines {
             if needed_by.is_empty() || machine.is_some_and(|machine| machine != address) {
                 continue;
