@@ -49,7 +49,17 @@ use crate::{
 
 /// What the status page, `jraft-cluster` and `jraft-admin` share.
 pub mod health {
-    pub use crate::admin::health::*;
+    pub use crate::admin::records::ClusterRecords;
+    pub use crate::service::{ClusterMonitor, ClusterView};
+    pub use crate::status::format::{format_bytes, format_duration, format_seconds};
+    pub use crate::status::group::{GroupHealth, Load, MemberHealth, MemberRole, Membership};
+    pub use crate::status::inventory::{Group, Inventory, Listing, NodeReportExt};
+    pub use crate::status::overview::{InventoryHealth, ProcessHealth, SharedProblem};
+    pub use crate::status::problem::Problem;
+    pub use crate::status::process::{DISK_STALL_LIMIT, ProcessReport};
+    pub use crate::status::protocol::{ProtocolState, protocol_state};
+    pub use crate::status::transfers::{TransferRow, TransferTable};
+    pub use crate::status::upgrade::UpgradeState;
 }
 
 /// What the arguments of a machine share with those of a member.
@@ -143,6 +153,8 @@ pub trait RuntimeExt {
 
     fn process_report(&self) -> ProcessReport;
 
+    fn inventory(&self, selected: Option<&GroupId>) -> Inventory;
+
     fn unless_blocked<T>(
         &self,
         work: impl Future<Output = T> + Send,
@@ -167,6 +179,10 @@ impl RuntimeExt for Runtime {
 
     fn set_cluster_monitor(&self, monitor: Weak<dyn ClusterMonitor>) {
         Self::set_cluster_monitor(self, monitor);
+    }
+
+    fn inventory(&self, selected: Option<&GroupId>) -> Inventory {
+        Self::inventory(self, selected)
     }
 
     fn process_report(&self) -> ProcessReport {

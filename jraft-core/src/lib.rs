@@ -218,8 +218,22 @@ pub mod snapshot {
 
 /// The status, health and metrics of a node.
 pub mod status {
-    pub use crate::admin::problem::{ProblemKind, Verdict};
-    pub use crate::admin::protocol_state::ProtocolState;
+    // These turn reports into an overview. They perform no I/O, and import no other module.
+    pub(crate) mod format;
+    pub(crate) mod group;
+    pub(crate) mod inventory;
+    pub(crate) mod overview;
+    pub(crate) mod problem;
+    pub(crate) mod process;
+    pub(crate) mod protocol;
+    mod rules;
+    #[cfg(test)]
+    mod tests;
+    pub(crate) mod transfers;
+    pub(crate) mod upgrade;
+
+    pub use self::problem::{ProblemKind, Verdict};
+    pub use self::protocol::ProtocolState;
     #[cfg(feature = "http")]
     pub use crate::monitor::StatusPort;
     pub use crate::node::StatusWatch;

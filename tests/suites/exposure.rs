@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, SystemTime};
 
 use jraft_cluster::Cluster;
-use jraft_core::internal::health::Inventory;
+use jraft_core::internal::RuntimeExt;
 use jraft_core::internal::{Role, Secrets};
 use jraft_core::option::{PlaintextPolicy, RpcProtocol};
 use jraft_core::rpc::{Access, Net, TcpNet, UserMessage};
@@ -35,7 +35,7 @@ fn start(builder: RaftGroupBuilder) -> Result<RaftGroupService<AppHandle<Nothing
 /// Returns what `status` says about the access to the member of `runtime`.
 fn warnings(runtime: &Runtime) -> String {
     let address = runtime.nodes()[0].id().endpoint().clone();
-    Inventory::of_runtime(runtime, None).access_warnings(&address).collect()
+    runtime.inventory(None).access_warnings(&address).collect()
 }
 
 fn new_secret(dir: &TempDir) -> std::path::PathBuf {

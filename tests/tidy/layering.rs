@@ -235,7 +235,7 @@ fn std_fs_uses(files: &[Source]) -> Vec<String> {
 }
 
 /// The layers of `jraft-core`. Each may import only those that follow it in this list.
-const LAYERS: [&str; 15] = [
+const LAYERS: [&str; 16] = [
     "cli",
     "monitor",
     "backup",
@@ -248,6 +248,7 @@ const LAYERS: [&str; 15] = [
     "worker",
     "state_machine",
     "explain",
+    "status",
     "memory",
     "timer",
     "sync",

@@ -11,10 +11,10 @@ use jraft_spi::env::BoxFuture;
 use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
 
 use super::cli_service::{CliService, Members};
-use super::inventory::{Inventory, Listing, SOFAJRAFT};
 use crate::rejection;
 use crate::service::admin::REQUEST_TIMEOUT;
 use crate::service::admin::reports::{Page, PageRequest, REPORTS_RPC};
+use crate::status::inventory::{Inventory, Listing, SOFAJRAFT};
 
 /// Limits on the pages of one process and on the requests of one discovery, so that a faulty
 /// process cannot exhaust memory. The pages hold over 100,000 groups.

@@ -10,11 +10,11 @@ use jraft_spi::env::BoxFuture;
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, Status};
 
 use super::cli_service::{CliService, GroupResults, Members};
-use super::inventory::{Group, Inventory};
 use crate::error::Error;
 use crate::rejection;
 use crate::service::admin::REQUEST_TIMEOUT;
 use crate::service::admin::balance::{CONCURRENT_TRANSFERS, Placement, plan_transfers};
+use crate::status::inventory::{Group, Inventory};
 
 /// The maximum number of groups whose leader is looked up at a time.
 const CONCURRENT_LOOKUPS: usize = 64;

@@ -11,10 +11,10 @@ use jraft_spi::env::BoxFuture;
 use jraft_spi::{Endpoint, GroupId, RaftError, Status};
 
 use super::cli_service::CliService;
-use super::inventory::{Inventory, SPLIT_BRAIN_ADVICE, are_in_different_groups};
 use super::leader::DISCOVERY_TIMEOUT;
 use crate::explain::Record;
 use crate::service::admin::records::{RECORDS_RPC, RecordsRequest, RecordsResponse};
+use crate::status::inventory::{Inventory, SPLIT_BRAIN_ADVICE, are_in_different_groups};
 
 /// The number of clock samples per member. The one with the shortest round trip is used.
 const CLOCK_SAMPLES: u32 = 5;

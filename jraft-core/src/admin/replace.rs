@@ -10,10 +10,10 @@ use jraft_spi::message::CliCommand;
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, RaftError, Status};
 
 use super::cli_service::{CliService, GroupResults, Members};
-use super::inventory::{Group, Inventory};
 use crate::error::Error;
 use crate::rejection;
 use crate::service::admin::REQUEST_TIMEOUT;
+use crate::status::inventory::{Group, Inventory};
 
 /// The maximum number of membership changes in flight.
 const CONCURRENT_CHANGES: usize = 16;

@@ -21,7 +21,6 @@ use jraft_spi::{Configuration, Endpoint, GroupId, RaftError, Status};
 use super::target::Part;
 use super::{BackupError, BackupKind, Description, Target};
 use crate::admin::CliService;
-use crate::admin::health::Inventory;
 use crate::service::UserClient;
 use crate::service::admin::backup::{
     BACKUP_RPC, BackupRequest, BackupStep, CHUNK_BYTES, MAX_STREAMS, Replica,
@@ -29,6 +28,7 @@ use crate::service::admin::backup::{
 use crate::service::admin::codec::encode;
 use crate::service::admin::{REQUEST_TIMEOUT, rpc_status};
 use crate::service::backup_dir::BackupWriter;
+use crate::status::inventory::Inventory;
 use crate::worker::snapshot::frames::{Frame, FrameDecoder, corrupt};
 
 /// The longest hold of the first attempt. One slow group makes all others wait for this long, so

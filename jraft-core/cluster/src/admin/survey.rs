@@ -78,7 +78,7 @@ impl Survey {
         // Behind NAT, a machine may not reach its own address.
         let mut inventory = Inventory::default();
         if let Some(me) = directory.me() {
-            inventory = Inventory::of_runtime(&directory.runtime, /* selected */ None);
+            inventory = directory.runtime.inventory(/* selected */ None);
             inventory.process_reports.insert(me.clone(), directory.runtime.process_report());
         }
         CliService::new(&directory.runtime).list_processes(&mut inventory, remote, timeout).await;

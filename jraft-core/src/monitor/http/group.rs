@@ -13,8 +13,8 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId};
 
 use crate::admin::CliService;
-use crate::admin::health::{Inventory, InventoryHealth, Load};
 use crate::explain::{Diagnosis, Record, explain, explain_no_leader};
+use crate::internal::health::{Inventory, InventoryHealth, Load};
 use crate::node::Node;
 use crate::service::Runtime;
 use crate::sync::Mutex;
@@ -193,7 +193,7 @@ impl Groups {
     }
 
     async fn inventory(&self, group: Option<&GroupId>) -> Inventory {
-        let local = Inventory::of_runtime(&self.runtime, group);
+        let local = self.runtime.inventory(group);
         let mut seeds: Vec<PeerId> = Vec::new();
         match group {
             Some(group) => {
@@ -273,7 +273,7 @@ impl Groups {
             .retain(|group, _| group.as_ref().is_none_or(|id| ids.contains(id)));
 
         for group in ids {
-            let mut inventory = Inventory::of_runtime(&self.runtime, Some(&group));
+            let mut inventory = self.runtime.inventory(Some(&group));
             if inventory.groups.is_empty() {
                 inventory = self.inventory(Some(&group)).await;
             }

@@ -5,7 +5,7 @@ use jraft_spi::GroupId;
 use maud::{Markup, html};
 
 use super::page::{app_versions, document, format_count, summary};
-use crate::admin::health::{GroupHealth, InventoryHealth, ProcessHealth, SharedProblem};
+use crate::internal::health::{GroupHealth, InventoryHealth, ProcessHealth, SharedProblem};
 
 /// The maximum number of groups in the page and in the JSON.
 pub(super) const MAX_LISTED_GROUPS: usize = 50;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use crate::admin::health::{
+use crate::explain::Diagnosis;
+use crate::internal::health::{
     ClusterView, GroupHealth, Load, MemberHealth, MemberRole, UpgradeState, format_duration,
 };
-use crate::admin::problem::Verdict;
-use crate::explain::Diagnosis;
+use crate::status::Verdict;
 
 pub(super) const STYLE: &str = include_str!("page.css");
 pub(super) const SCRIPT: &str = include_str!("page.js");

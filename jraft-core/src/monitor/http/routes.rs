@@ -20,7 +20,7 @@ use super::health::{
     Health, check_group_readiness, check_liveness, check_readiness, check_startup, check_that_none,
 };
 use super::page;
-use crate::admin::health::{ClusterView, InventoryHealth};
+use crate::internal::health::{ClusterView, InventoryHealth};
 use crate::sync::Mutex;
 
 /// The state that all requests share.

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::time::Duration;
 
 use jraft_consensus::{NodeMetrics, NodeReport};
 use jraft_spi::identity::Access;
@@ -13,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::codec::{MAX_BODY_BYTES, MAX_REQUEST_BYTES, decode, encode};
 use crate::node::Node;
+use crate::status::process::ProcessReport;
 use crate::sync::Mutex;
 
 /// The name of the RPC that takes a [`PageRequest`] and returns a [`Page`].
@@ -44,49 +44,6 @@ pub(crate) struct Page {
     /// The number of selected nodes that no page lists, because they have `disable_cli`.
     pub(crate) hidden: usize,
     pub(crate) process: ProcessReport,
-}
-
-/// What the nodes of a process have in common.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct ProcessReport {
-    /// Whether the process is a machine of a sharded cluster.
-    pub is_machine: bool,
-    /// The time until its TLS certificate expires, if it has one.
-    pub certificate_valid_for: Option<Duration>,
-    /// For how long that certificate was issued. 00c3e06d does not send this.
-    #[serde(default)]
-    pub certificate_lifetime: Option<Duration>,
-    /// The age of its oldest incomplete disk write.
-    pub disk_stall: Duration,
-    /// Whom it lets in from other hosts without a role. 00c3e06d does not send this.
-    #[serde(default)]
-    pub openness: Option<Openness>,
-    /// The public names of the secrets that it trusts. The first one signs. 00c3e06d does not send
-    /// this.
-    #[serde(default)]
-    pub secret_ids: Vec<String>,
-}
-
-/// A choice by which a port that other hosts can reach admits more than the listed roles.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Openness {
-    /// The port has no TLS.
-    Insecure,
-    /// The port also accepts plaintext.
-    AcceptsPlaintext,
-    /// Every certificate of the CA is that of a member.
-    TrustsEveryCertificate,
-}
-
-impl Openness {
-    /// Describes the choice and its consequence, for the status and the log.
-    pub const fn description(self) -> &'static str {
-        match self {
-            Self::Insecure => "runs with `insecure`, so a port without TLS is open to anyone",
-            Self::AcceptsPlaintext => "still accepts plaintext, so anyone has full access",
-            Self::TrustsEveryCertificate => "gives every certificate of its CA full access",
-        }
-    }
 }
 
 pub(in crate::service) type ReadProcess = Arc<dyn Fn() -> ProcessReport + Send + Sync>;

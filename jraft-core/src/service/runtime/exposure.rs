@@ -13,7 +13,7 @@ use jraft_rpc::internal::TlsNet;
 use jraft_rpc::{Accept, Net, TcpNet};
 use jraft_spi::Endpoint;
 
-use crate::service::admin::reports::Openness;
+use crate::status::process::Openness;
 
 const NEEDS_TLS: &str = "without TLS, anyone who can reach this address could use the port. Create \
     a secret with `jraft-admin new-secret FILE`, and pass it with `--secret FILE` or \

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use jraft_spi::Endpoint;
 use jraft_spi::env::BoxFuture;
 use jraft_spi::metrics::Samples;
+use jraft_spi::{Endpoint, GroupId};
 
 use super::{Inner, Runtime};
-use crate::service::admin::reports::{ProcessReport, ReadProcess};
+use crate::service::admin::reports::ReadProcess;
+use crate::status::inventory::Inventory;
+use crate::status::process::ProcessReport;
 
 type Callback<T> = Arc<dyn Fn() -> T + Send + Sync>;
 
@@ -101,6 +103,17 @@ impl Runtime {
             secret_ids: self.inner.net.secret_ids(),
             disk_stall: stalls.max().unwrap_or_default(),
         }
+    }
+
+    /// Reads the local nodes without a request, even if they have the option `disable_cli`.
+    pub(crate) fn inventory(&self, selected: Option<&GroupId>) -> Inventory {
+        let mut inventory = Inventory::new(selected.cloned());
+        let process = self.process_report();
+        for node in selected.map_or_else(|| self.nodes(), |group| self.nodes_of(group)) {
+            inventory.process_reports.insert(node.id().endpoint().clone(), process.clone());
+            inventory.add(node.report(), selected.map(|_| node.metrics()));
+        }
+        inventory
     }
 
     pub(crate) fn cluster_monitor(&self) -> Option<Arc<dyn ClusterMonitor>> {

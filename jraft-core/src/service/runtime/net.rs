@@ -17,8 +17,8 @@ use jraft_spi::{Endpoint, OptionError, RpcProtocol, RuntimeOptions};
 use super::exposure::Exposure;
 use crate::memory::Network;
 use crate::node::EventLoop;
-use crate::service::admin::reports::Openness;
 use crate::service::error::StartError;
+use crate::status::process::Openness;
 use crate::sync::Mutex;
 
 /// How the messages of a runtime travel.

@@ -9,11 +9,11 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{Endpoint, GroupId};
 use serde::Serialize;
 
-use super::group_health::{GroupHealth, Membership, describe_tolerance};
+use super::group::{GroupHealth, Membership, describe_tolerance};
 use super::inventory::Inventory;
 use super::problem::{Problem, Verdict};
-use super::protocol_state::ProtocolState;
-use super::upgrade_state::UpgradeState;
+use super::protocol::ProtocolState;
+use super::upgrade::UpgradeState;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct InventoryHealth {

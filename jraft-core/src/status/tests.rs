@@ -5,10 +5,12 @@ use jraft_consensus::{Check, Halted, NodeReport, NodeStatus, PeerReport};
 use jraft_spi::env::MonoTime;
 use jraft_spi::{HistoryId, LogIndex, RaftError, Status};
 
-use super::health::{Group, GroupHealth, Inventory, InventoryHealth, Listing, Membership};
 use super::inventory::SOFAJRAFT;
 use super::problem::Verdict;
-use super::protocol_state::ProtocolState;
+use super::protocol::ProtocolState;
+use crate::internal::health::{
+    Group, GroupHealth, Inventory, InventoryHealth, Listing, Membership,
+};
 
 fn report_of(peer: &str) -> NodeReport {
     new_report(NodeStatus::new("g".parse().unwrap(), peer.parse().unwrap()))

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use jraft_consensus::TransferReport;
 use jraft_spi::GroupId;
 
-use super::problem::{format_bytes, format_seconds};
+use super::format::{format_bytes, format_seconds};
 
 /// A backup has a transfer for each shard.
 const MAX_ROWS: usize = 12;

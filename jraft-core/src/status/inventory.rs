@@ -7,14 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use jraft_consensus::{NodeMetrics, NodeReport};
 use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
 
-use crate::service::Runtime;
-use crate::service::admin::reports::ProcessReport;
+use super::process::ProcessReport;
 
 /// The `version` of the reports that are derived from the responses of SOFAJRaft nodes. They hold
 /// only the leader and, on the leader, the configuration.
-pub(super) const SOFAJRAFT: &str = "SOFAJRaft";
+pub(crate) const SOFAJRAFT: &str = "SOFAJRaft";
 
-pub(super) const SPLIT_BRAIN_ADVICE: &str = "see docs/tasks/group/split-brain.md";
+pub(crate) const SPLIT_BRAIN_ADVICE: &str = "see docs/tasks/group/split-brain.md";
 
 /// The nodes of all groups on some processes, or of a selected one.
 #[derive(Clone, Debug, Default)]
@@ -59,18 +58,6 @@ impl Listing {
 impl Inventory {
     pub fn new(selected: Option<GroupId>) -> Self {
         Self { selected, ..Self::default() }
-    }
-
-    /// Reads the nodes of `runtime` without a request, even if they have the option `disable_cli`.
-    pub fn of_runtime(runtime: &Runtime, selected: Option<&GroupId>) -> Self {
-        let mut inventory = Self::new(selected.cloned());
-        let process = runtime.process_report();
-        let nodes = selected.map_or_else(|| runtime.nodes(), |group| runtime.nodes_of(group));
-        for node in nodes {
-            inventory.process_reports.insert(node.id().endpoint().clone(), process.clone());
-            inventory.add(node.report(), selected.map(|_| node.metrics()));
-        }
-        inventory
     }
 
     /// Returns what an operator should know about the TLS of `process`.
@@ -192,7 +179,7 @@ impl Group {
 
     /// Returns the nodes, except those that were removed before the group was recovered. They keep
     /// the old history ID, but can never lead or vote.
-    pub(super) fn current_nodes(&self) -> impl Iterator<Item = &NodeReport> {
+    pub(crate) fn current_nodes(&self) -> impl Iterator<Item = &NodeReport> {
         self.nodes.values().filter(|node| {
             let mut members = self.nodes.values().filter(|other| !other.removed);
             !node.removed || !members.any(|other| are_in_different_groups(other, node))
@@ -258,7 +245,7 @@ fn check_same_group(nodes: &[&NodeReport]) -> Result<(), Status> {
     Ok(())
 }
 
-pub(super) fn are_in_different_groups(one: &NodeReport, other: &NodeReport) -> bool {
+pub(crate) fn are_in_different_groups(one: &NodeReport, other: &NodeReport) -> bool {
     if !one.is_sofajraft() && !other.is_sofajraft() {
         return one.is_in_other_history(other);
     }

@@ -1,7 +1,7 @@
 //! Assesses the health of one group of an inventory.
 //!
 //! `jraft-admin` and the status page both display a [`GroupHealth`], so they agree on what is
-//! unhealthy. The rules are in `group_problems`.
+//! unhealthy. The rules are in `rules`.
 
 #![allow(missing_docs, reason = "hidden from the documentation")]
 
@@ -14,13 +14,14 @@ use jraft_spi::metrics::HistogramSnapshot;
 use jraft_spi::{Configuration, GroupId, LogId, LogIndex, PeerId, Term};
 use serde::Serialize;
 
-use super::group_problems::Subject;
+use super::format::format_duration;
 use super::inventory::NodeReportExt;
 use super::inventory::{Group, Inventory, Listing, SPLIT_BRAIN_ADVICE, are_in_different_groups};
-use super::problem::{Problem, ProblemKind, Verdict, format_duration};
-use super::protocol_state::ProtocolState;
-use super::transfer_table::TransferTable;
-use super::upgrade_state::UpgradeState;
+use super::problem::{Problem, ProblemKind, Verdict};
+use super::protocol::ProtocolState;
+use super::rules::Subject;
+use super::transfers::TransferTable;
+use super::upgrade::UpgradeState;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct GroupHealth {
