@@ -193,7 +193,7 @@ groups:
     for: 5m
     labels: {severity: ticket}
     annotations:
-      summary: "A migration or a callback of the application has failed, or is too slow."
+      summary: "A migration or a callback of the application has failed, or a call or a save is stuck."
       description: "`jraft-admin PEERS status` shows the error."
 
   - alert: JraftDatabaseProblem
@@ -344,3 +344,11 @@ groups:
     annotations:
       summary: "All shards of the cluster {{ $labels.cluster_id }} serve, but it needs repair."
       description: "`jraft-admin PEERS status` and the metric `jraft_cluster_problem` name the cause."
+
+  - alert: JraftClusterNoSpareRoom
+    expr: max by (job, cluster_id) (jraft_cluster_spare_room) == 0
+    for: 30m  # longer than a backup or a move, which take space for a while
+    labels: {severity: ticket}
+    annotations:
+      summary: "The cluster {{ $labels.cluster_id }} lacks the disk space to rebuild the replicas of a lost machine."
+      description: "`jraft-admin PEERS status` says how much is missing. Add a machine, or enlarge the disks."

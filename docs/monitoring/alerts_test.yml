@@ -450,6 +450,17 @@ tests:
     - {labels: '{alertname="JraftAppFailed",job="group"}', value: 1}
     - {labels: '{alertname="JraftDatabaseProblem",job="group"}', value: 1}
 
+- name: a cluster has no room to repair a lost machine
+  interval: 30s
+  input_series:
+  - {series: 'jraft_cluster_spare_room{job="jraft",instance="a",cluster_id="full"}', values: '0x80'}
+  - {series: 'jraft_cluster_spare_room{job="jraft",instance="b",cluster_id="roomy"}', values: '1x80'}
+  promql_expr_test:
+  - expr: count by (alertname, cluster_id) (ALERTS{alertstate="firing"})
+    eval_time: 35m
+    exp_samples:
+    - {labels: '{alertname="JraftClusterNoSpareRoom",cluster_id="full"}', value: 1}
+
 - name: staging has the name of production, and its own addresses
   interval: 30s
   input_series:

@@ -23,7 +23,7 @@ use jraft_storage::Disk;
 #[cfg(feature = "wal")]
 pub use jraft_storage::{DatabaseDir, MACHINE_FILE, check_local_path, platform};
 
-use self::health::{ClusterMonitor, ClusterRecords, Inventory, ProcessReport};
+use self::health::{ClusterMonitor, Inventory, ProcessReport, Recordings};
 use crate::admin::{CliService, GroupResults};
 #[cfg(feature = "wal")]
 use crate::backup::{BackupError, Description, Target};
@@ -49,17 +49,18 @@ use crate::{
 
 /// What the status page, `jraft-cluster` and `jraft-admin` share.
 pub mod health {
-    pub use crate::admin::records::ClusterRecords;
-    pub use crate::service::{ClusterMonitor, ClusterView};
-    pub use crate::status::format::{format_bytes, format_duration, format_seconds};
-    pub use crate::status::group::{GroupHealth, Load, MemberHealth, MemberRole, Membership};
-    pub use crate::status::inventory::{Group, Inventory, Listing, NodeReportExt};
-    pub use crate::status::overview::{InventoryHealth, ProcessHealth, SharedProblem};
-    pub use crate::status::problem::Problem;
+    pub use crate::admin::records::Recordings;
+    pub use crate::service::{ClusterMonitor, ClusterOverview};
+    pub use crate::status::format::*;
+    pub use crate::status::group::{assess_group, set_problems, unreported_group};
+    pub use crate::status::inventory::{Gap, Group, Inventory, Listing, NodeReportExt};
+    pub use crate::status::overview::{Assessment, assess};
+    pub use crate::status::problem::Wording;
     pub use crate::status::process::{DISK_STALL_LIMIT, ProcessReport};
-    pub use crate::status::protocol::{ProtocolState, protocol_state};
+    pub use crate::status::protocol::protocol_state;
     pub use crate::status::transfers::{TransferRow, TransferTable};
-    pub use crate::status::upgrade::UpgradeState;
+    pub use crate::status::upgrade::upgrade_state;
+    pub use jraft_spi::advice::Advice;
 }
 
 /// What the arguments of a machine share with those of a member.
@@ -230,7 +231,7 @@ pub trait CliServiceExt {
 
     fn rebalance_listed<'a>(&'a self, inventory: &'a Inventory) -> BoxFuture<'a, GroupResults>;
 
-    fn records(&self, inventory: &Inventory) -> impl Future<Output = ClusterRecords> + Send;
+    fn records(&self, inventory: &Inventory) -> impl Future<Output = Recordings> + Send;
 }
 
 impl CliServiceExt for CliService {
@@ -271,7 +272,7 @@ impl CliServiceExt for CliService {
         Self::rebalance_listed(self, inventory)
     }
 
-    async fn records(&self, inventory: &Inventory) -> ClusterRecords {
+    async fn records(&self, inventory: &Inventory) -> Recordings {
         Self::records(self, inventory).await
     }
 }

@@ -222,6 +222,7 @@ pub mod status {
     pub(crate) mod format;
     pub(crate) mod group;
     pub(crate) mod inventory;
+    mod load;
     pub(crate) mod overview;
     pub(crate) mod problem;
     pub(crate) mod process;
@@ -232,21 +233,28 @@ pub mod status {
     pub(crate) mod transfers;
     pub(crate) mod upgrade;
 
-    pub use self::problem::{ProblemKind, Verdict};
+    pub use self::group::{GroupHealth, MemberHealth, MemberRole, Membership};
+    pub use self::load::{Load, MemberCall};
+    pub use self::overview::Overview;
+    pub use self::problem::{Finding, Problem, Verdict};
+    pub use self::process::ProcessHealth;
     pub use self::protocol::ProtocolState;
+    pub use self::upgrade::UpgradeState;
     #[cfg(feature = "http")]
     pub use crate::monitor::StatusPort;
     pub use crate::node::StatusWatch;
     pub use crate::service::MetricsLevel;
     #[doc(inline)]
     pub use jraft_consensus::{
-        Check, ElectionMetrics, LogMetrics, NodeMetrics, NodeReport, PeerReport, ProposalMetrics,
-        ReadMetrics, ReplicationState, TransferKind, TransferReport,
+        Activity, Check, ElectionMetrics, LogMetrics, NodeMetrics, NodeReport, PeerReport,
+        ProposalMetrics, ReadMetrics, ReplicationState, TransferKind, TransferReport,
     };
     #[doc(inline)]
     pub use jraft_consensus::{Halted, LeaderChange, NodeStatus, Role, SnapshotProgress};
     #[doc(inline)]
     pub use jraft_spi::metrics::{Histogram, HistogramSnapshot, Labels, Samples};
+    #[doc(inline)]
+    pub use jraft_spi::{Fault, ProblemKind};
 }
 
 /// Log entries, and the traits for a custom log store.

@@ -6,12 +6,14 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use jraft_core::status::ProblemKind;
 use jraft_core::status::Role;
 use jraft_rpc::internal::PipeNet;
 
 use crate::recovery::builder;
 use crate::support::cluster::Typed;
 use crate::support::counter::Counter;
+use crate::support::faults;
 use crate::support::{PEERS, TEST_TIMEOUT, in_virtual_time, runtime_options, sleep_ms, wait_until};
 
 // Indexes into `PEERS`.
@@ -123,7 +125,7 @@ async fn assert_b_and_c_wait_for_a(mut cluster: Cluster, corrupt: impl FnOnce(&C
     cluster.start(&[B, C]).await;
     cluster.assert_no_leader(C).await;
     assert!(cluster.node(B).report().lost_data);
-    let warnings = cluster.node(C).report().warnings.concat();
+    let warnings = faults(cluster.node(C), ProblemKind::NoLeader);
     assert!(warnings.contains("b:1 is excluded from the quorum because it lost"), "{warnings}");
     // The loss is still known after a restart, when the files no longer show it.
     cluster.stop(&[B]).await;
@@ -310,7 +312,7 @@ fn single_voter_that_may_have_lost_entries_waits_for_operator() {
         fs::remove_file(dir.path().join("END")).unwrap();
         let service = start().await.unwrap();
         service.node().wait_for_leader(Duration::from_secs(5)).await.unwrap_err();
-        let warnings = service.node().report().warnings.concat();
+        let warnings = faults(service.node(), ProblemKind::NoLeader);
         assert!(warnings.contains("lost its data") && warnings.contains("reset-peers"));
         service.node().reset_peers("a:1".parse().unwrap()).await.unwrap();
         assert_eq!(service.handle().propose(1).await.unwrap(), 4);

@@ -2,7 +2,7 @@
 
 use jraft_core::admin::CliService;
 use jraft_core::internal::CliServiceExt;
-use jraft_core::internal::health::{Inventory, InventoryHealth};
+use jraft_core::internal::health::{Inventory, assess};
 use jraft_core::status::ReplicationState;
 
 use crate::support::cluster::Cluster;
@@ -36,7 +36,7 @@ impl Signals {
         let cli = CliService::new(&cluster.runtime);
         let seeds = PEERS.map(|peer| peer.parse().unwrap());
         let inventory = cli.discover(Inventory::default(), &seeds, TEST_TIMEOUT).await;
-        let health = InventoryHealth::new(&inventory, cluster.runtime.env().clock.now(), None);
+        let health = assess(&inventory, /* previous */ None);
         let reports = [0, 1, 2].map(|i| cluster.node(i).report());
         Self {
             ready: reports.each_ref().map(|report| report.is_ready()),

@@ -7,11 +7,13 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use jraft_core::status::ProblemKind;
 use jraft_core::{App, AppHandle, ApplyContext, LogId, RaftGroupService};
 use jraft_rpc::internal::PipeNet;
 use jraft_spi::snapshot::{SnapshotTable, TABLE_NAME};
 
 use crate::recovery::named_builder;
+use crate::support::faults;
 use crate::support::{PEERS, in_virtual_time, sleep_ms, wait_until};
 
 type Service = RaftGroupService<AppHandle<Sum>>;
@@ -157,7 +159,7 @@ async fn stop(services: Vec<Service>) {
 fn assert_rejected(service: &Service, reason: &str) {
     let report = service.node().report();
     assert_eq!(report.status.leader, None);
-    let warnings = report.warnings.join("\n");
+    let warnings = faults(service.node(), ProblemKind::NoLeader);
     assert!(
         warnings.contains(reason) && warnings.contains("discard its data for this group"),
         "{warnings}"

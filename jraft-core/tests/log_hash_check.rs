@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::support::{PEERS, Sum, encode_number, in_virtual_time, runtime, sleep_ms, test_options};
 use jraft_core::memory::MemoryLogEngine;
+use jraft_core::status::ProblemKind;
 use jraft_core::storage::{
     LogEngine, LogEntry, LogReader, OpenedLog, ReadLimit, SharedLogEngine, StorageError,
     SyncCallback,
@@ -71,7 +72,8 @@ fn log_hash_check_identifies_divergent_member() {
         }
         let find_divergence = || {
             let reports = [&a, &b].map(|service| service.node().report());
-            reports.into_iter().find_map(|report| report.state_divergence)
+            let mut faults = reports.iter().flat_map(|it| it.faults_of(ProblemKind::Diverged));
+            faults.next().map(ToString::to_string)
         };
         // So far, `c` has applied the correct entries, which it still had in memory. Only after a
         // restart does it read them from its log, and so apply the altered one.

@@ -149,7 +149,7 @@ fn initial_member_with_other_start_method_reports_it_and_can_be_restarted() {
             let right = start(builder(1 - wrong_member), "start_app").await.unwrap();
             let wrong = start(builder(wrong_member), "start").await.unwrap();
             sleep_ms(5000).await;
-            let warnings = [&right, &wrong].map(|it| it.0.report().warnings).concat().join("\n");
+            let warnings = format!("{:?}", [&right, &wrong].map(|it| it.0.report().faults));
             assert!(warnings.contains("the group was started with"), "{warnings}");
             wrong.1.await;
             let restarted = start(builder(wrong_member), "start_app").await.unwrap();

@@ -147,21 +147,19 @@ fn log_listen_addresses(log: &Logger, endpoint: &Endpoint, socket: &dyn Accept) 
     let addresses = socket.addresses();
     let address_list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
     let address_list = address_list.join(", ");
+    let has_host_name =
+        endpoint.host().parse::<IpAddr>().is_err() && endpoint.host() != "localhost";
+    let is_loopback_only =
+        !addresses.is_empty() && addresses.iter().all(|address| address.ip().is_loopback());
+    if has_host_name && is_loopback_only {
+        warn!(log, "listening on loopback only, so other hosts cannot connect; check the host \
+            name in /etc/hosts, or set `RaftGroupBuilder::listen`";
+            "name" => endpoint.host(), "addresses" => &address_list);
+    }
     if let Some(tls_acceptor) = socket.acceptor() {
         info!(log, "listening";
             "addresses" => address_list, "policy" => tls_acceptor.describe_policy());
-        return;
-    }
-    if addresses.is_empty() {
-        return;
-    }
-    let has_host_name =
-        endpoint.host().parse::<IpAddr>().is_err() && endpoint.host() != "localhost";
-    if has_host_name && addresses.iter().all(|address| address.ip().is_loopback()) {
-        warn!(log, "listening on loopback only, so other hosts cannot connect; check the host \
-            name in /etc/hosts, or set `RaftGroupBuilder::listen`";
-            "name" => endpoint.host(), "addresses" => address_list);
-    } else {
+    } else if !addresses.is_empty() {
         info!(log, "listening"; "addresses" => address_list);
     }
 }

@@ -118,7 +118,7 @@ class Site:
 
     def groups(self):
         """Returns the status of each shard, or of the only group."""
-        return self.status()["groups"][1 if self.is_cluster else 0 :]
+        return self.status()["cluster"]["groups"][1:] if self.is_cluster else self.status()["groups"]
 
     def transfers(self):
         return [transfer for group in self.groups() for transfer in group["transfers"]]
@@ -434,7 +434,7 @@ def add_machine(site):
     site.start(machine)
     site.members.append(machine)
     if site.is_cluster:
-        wait_until("a machine has joined", lambda: len(site.status()["machines"]) == MACHINES)
+        wait_until("a machine has joined", lambda: len(site.status()["processes"]) == MACHINES)
     else:
         voters = lambda: [row for row in site.groups()[0]["members"] if row["kind"] == "voter"]
         wait_until("a member has joined", lambda: len(voters()) == MACHINES)
@@ -470,7 +470,7 @@ def drain(site):
 
 def replace_automatically(site):
     add_machine(site)
-    wait_until("the shards are balanced", lambda: site.status()["is_balanced"])
+    wait_until("the shards are balanced", lambda: site.status()["cluster"]["is_balanced"])
     site.admin("cluster", "replace-after", "10s")
     machine = site.follower()
     while site.address(machine) not in site.groups()[0]["replicas"]:

@@ -158,7 +158,7 @@ class Group:
         status = self.admin("status")[1]["groups"][0]
         for member in status["members"]:
             if member["halted_at"] is not None:
-                sys.exit(f"FAILED: {member['peer']} has halted: {member['warnings']}")
+                sys.exit(f"FAILED: {member['peer']} has halted: {status['problems']}")
         return status
 
     def check(self, step):

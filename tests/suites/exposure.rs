@@ -34,8 +34,9 @@ fn start(builder: RaftGroupBuilder) -> Result<RaftGroupService<AppHandle<Nothing
 
 /// Returns what `status` says about the access to the member of `runtime`.
 fn warnings(runtime: &Runtime) -> String {
-    let address = runtime.nodes()[0].id().endpoint().clone();
-    runtime.inventory(None).access_warnings(&address).collect()
+    let mut report = runtime.process_report();
+    report.slow_fsync = None;
+    report.warnings().collect()
 }
 
 fn new_secret(dir: &TempDir) -> std::path::PathBuf {

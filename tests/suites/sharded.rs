@@ -158,16 +158,17 @@ impl Site {
                 printed = status["problems"].clone();
                 println!("problems: {printed}");
             }
-            Some(status).filter(|status| status["machines"].is_array() && condition(status))
+            Some(status)
+                .filter(|status| status["cluster"]["machines"].is_array() && condition(status))
         })
     }
 
     #[track_caller]
     fn wait_until_balanced(&self, machines: usize) -> Value {
         self.wait_for_status(|it| {
-            it["is_balanced"] == true
+            it["cluster"]["is_balanced"] == true
                 && list(&it["problems"]).is_empty()
-                && list(&it["machines"]).len() == machines
+                && list(&it["cluster"]["machines"]).len() == machines
         })
     }
 
@@ -200,7 +201,7 @@ fn kinds(status: &Value) -> Vec<&str> {
 }
 
 fn is_moving(status: &Value) -> bool {
-    list(&status["groups"]).iter().any(|it| !list(&it["joining"]).is_empty())
+    list(&status["cluster"]["groups"]).iter().any(|it| !list(&it["joining"]).is_empty())
 }
 
 /// Threads that pay 1 from `cash` to many accounts, and panic on any error.
@@ -253,12 +254,16 @@ fn cluster_grows_loses_zone_and_shrinks_without_client_errors() {
     site.admin("init --shards=12");
     let load = Load::start(site.connect(0));
     ["a", "b", "c"].into_iter().for_each(|zone| site.add_blocked(zone));
-    let status = site.wait_for_status(|it| is_moving(it) && it["groups"][0]["leader"].is_string());
-    let leader =
-        site.machines.iter().position(|it| status["groups"][0]["leader"] == it.raft).unwrap();
+    let status = site
+        .wait_for_status(|it| is_moving(it) && it["cluster"]["groups"][0]["leader"].is_string());
+    let leader = site
+        .machines
+        .iter()
+        .position(|it| status["cluster"]["groups"][0]["leader"] == it.raft)
+        .unwrap();
     site.kill(leader);
     (3..6).for_each(|index| site.unblock(index));
-    site.wait_for_status(|it| it["groups"][0]["leader"].is_string());
+    site.wait_for_status(|it| it["cluster"]["groups"][0]["leader"].is_string());
     site.start(leader);
     assert_eq!(list(&site.wait_until_balanced(6)["warnings"]).len(), 0);
 
@@ -268,13 +273,14 @@ fn cluster_grows_loses_zone_and_shrinks_without_client_errors() {
     site.wait_for_status(|status| kinds(status) == ["down"]);
     site.admin("replace-after 10s");
     site.wait_for_status(|status| {
-        let emptied = list(&status["machines"]).iter().filter(|machine| machine["shards"] == 0);
+        let emptied =
+            list(&status["cluster"]["machines"]).iter().filter(|machine| machine["shards"] == 0);
         emptied.count() == 2 && kinds(status) == ["down", "quorum_in_zone"]
     });
     site.admin("replace-after never");
     site.admin(&format!("drain {}", site.addresses(&[0, 3])));
     site.add("d");
-    site.wait_for_status(|it| list(&it["machines"]).len() == 5);
+    site.wait_for_status(|it| list(&it["cluster"]["machines"]).len() == 5);
     site.admin(&format!("drain {}", site.addresses(&[1, 2])));
     site.start(0);
     for drained in 0..3 {
@@ -302,7 +308,8 @@ fn recovers_from_two_lost_machines_during_move_while_third_lags() {
     Load::start(bank.clone()).finish();
     // Of these shards, only machine 3 and a lost one have the writes of the second load.
     let has = |shard: usize, machine| {
-        list(&before["groups"][shard + 1]["replicas"]).contains(&site.addresses(&[machine]).into())
+        list(&before["cluster"]["groups"][shard + 1]["replicas"])
+            .contains(&site.addresses(&[machine]).into())
     };
     let shards = Vec::from_iter((0..12).filter(|shard| has(*shard, 2) && has(*shard, 3)));
     let sums = || {
@@ -318,7 +325,7 @@ fn recovers_from_two_lost_machines_during_move_while_third_lags() {
     site.assert_rejected(&recover, "Start them, or name them as lost");
     site.start(2);
     site.wait_for_status(|it| {
-        list(&it["machines"]).iter().filter(|it| it["is_up"] == true).count() == 3
+        list(&it["cluster"]["machines"]).iter().filter(|it| it["is_up"] == true).count() == 3
     });
     site.assert_rejected(&recover, "not confirmed");
     assert!(!list(&site.admin(&format!("{recover} --yes"))["forced"]).is_empty());
@@ -438,7 +445,7 @@ fn clusters_that_share_address_stay_apart() {
     let process = old.machines[1].process.as_mut().unwrap();
     process.wait_for_line(|line| line.contains("waiting to join"));
     new.start(0);
-    new.wait_for_status(|it| list(&it["machines"]).len() == 2);
+    new.wait_for_status(|it| list(&it["cluster"]["machines"]).len() == 2);
 }
 
 #[test]

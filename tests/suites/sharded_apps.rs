@@ -154,6 +154,11 @@ struct Site {
     dir: TempDir,
 }
 
+fn upgrade(status: &ClusterStatus) -> (u32, Option<bool>) {
+    let versions = status.app_versions.as_ref().unwrap();
+    (versions.active, versions.can_roll_back)
+}
+
 fn has_only_problem(status: &ClusterStatus, text: &str) -> bool {
     matches!(&status.problems[..], [only] if only.to_string().contains(text))
 }
@@ -272,8 +277,8 @@ fn check_upgrade<Old: Sharded<Api = Keys>, New: Sharded<Api = Keys>>() {
     let status = site.wait_for_status(ClusterStatus::is_healthy);
     let versions: Vec<_> = status.machines.iter().map(|machine| machine.app_version).collect();
     assert_eq!(versions, [2, 2, 2, 1].map(Some));
-    assert!(status.can_roll_back && status.active_app_version == 1, "{status:?}");
-    assert!(status.rollback.ends_with("waits for 127.0.0.1:8083"), "{status:?}");
+    assert_eq!(upgrade(&status), (1, Some(true)), "{status:?}");
+    assert!(status.describe_versions()[0].ends_with("waits for 127.0.0.1:8083."), "{status:?}");
 
     // The first machine is down for its rollback while the last one is upgraded.
     site.stop(3);
@@ -285,10 +290,10 @@ fn check_upgrade<Old: Sharded<Api = Keys>, New: Sharded<Api = Keys>>() {
 
     site.deploy::<New>(&[0]);
     let status = site.wait_for_status(ClusterStatus::is_healthy);
-    assert!(!status.can_roll_back, "{status:?}");
+    assert_eq!(upgrade(&status).1, Some(false), "{status:?}");
     site.wait_until_active(2);
     site.world.until("all shards have migrated", || site.shard_versions() == [2; 4]);
-    assert!(!site.wait_for_status(ClusterStatus::is_healthy).can_roll_back);
+    assert_eq!(upgrade(&site.wait_for_status(ClusterStatus::is_healthy)).1, Some(false));
     site.assert_refused::<Old>(0);
 }
 
@@ -368,7 +373,7 @@ fn old_binary_returns_after_migration_has_failed_in_every_shard() {
     site.deploy::<Database<2>>(&[0, 1, 2]);
     let status =
         site.wait_for_status(|status| has_only_problem(status, "shards 0-1: the migration"));
-    assert!(status.can_roll_back && status.active_app_version == 1, "{status:?}");
+    assert_eq!(upgrade(&status), (1, Some(true)), "{status:?}");
 
     site.deploy::<Database<1>>(&[0, 1, 2]);
     site.wait_for_status(ClusterStatus::is_healthy);
@@ -383,8 +388,8 @@ fn old_binary_is_refused_after_migration_has_failed_in_one_shard() {
     site.deploy::<Database<2>>(&[0, 1, 2]);
     site.wait_until_active(2);
     let status = site.wait_for_status(|status| has_only_problem(status, "there is an obstacle"));
-    assert!(!status.can_roll_back, "{status:?}");
-    assert!(status.rollback.ends_with("have migrated, although not shard 1"), "{status:?}");
+    assert_eq!(upgrade(&status).1, Some(false), "{status:?}");
+    assert_eq!(status.shards()[1].app_version, Some(1), "{status:?}");
     assert_eq!(site.shard_versions(), [2, 1]);
     site.assert_refused::<Database<1>>(0);
 }

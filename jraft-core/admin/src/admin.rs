@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use jraft_cluster::admin::{ClusterStatus, GroupStatus};
+use jraft_cluster::admin::GroupStatus;
 use jraft_cluster::placement::Group;
 use jraft_core::admin::CliService;
 use jraft_core::internal::CliServiceExt;
-use jraft_core::internal::health::{Inventory, InventoryHealth, Listing};
+use jraft_core::internal::health::{Gap, Inventory};
 use jraft_core::members::{Endpoint, ParseError};
 use jraft_core::{Configuration, GroupId, PeerId, Runtime};
 use serde_json::json;
 
-use crate::output::{Failure, Output, count_of, join};
+use crate::output::{Failure, Output, count_of, list};
 
 /// How long to wait for each page of a process's groups.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -59,21 +59,13 @@ pub(crate) struct Admin {
 impl Admin {
     /// Returns the handle of the sharded cluster at PEERS, without contacting it.
     pub(crate) fn cluster(&self) -> Result<jraft_cluster::admin::Admin, Failure> {
-        let seeds = join(&endpoints(&self.peers));
+        let seeds = list(&endpoints(&self.peers));
         Ok(jraft_cluster::admin::Admin::new(&self.runtime, &seeds)?.timeout(self.timeout))
     }
 
     /// Returns whether PEERS are machines of a sharded cluster.
     pub(crate) async fn is_cluster(&self) -> bool {
         self.cli.is_sharded_cluster(&endpoints(&self.peers), LIST_TIMEOUT).await
-    }
-
-    /// Returns the status of the sharded cluster, if the command applies to a whole one.
-    pub(crate) async fn cluster_status(&self) -> Result<Option<ClusterStatus>, Failure> {
-        if self.group.is_some() || !self.is_cluster().await {
-            return Ok(None);
-        }
-        Ok(Some(self.cluster()?.status().await?))
     }
 
     /// Returns whether the command applies to groups that a sharded cluster manages. Its machines
@@ -125,15 +117,6 @@ impl Admin {
         Ok(inventory)
     }
 
-    /// `previous` is the result of the preceding call, for a command that polls.
-    pub(crate) fn assess(
-        &self,
-        inventory: &Inventory,
-        previous: Option<&InventoryHealth>,
-    ) -> InventoryHealth {
-        InventoryHealth::new(inventory, self.runtime.env().clock.now(), previous)
-    }
-
     pub(crate) fn is_in_peers(&self, process: &Endpoint) -> bool {
         endpoints(&self.peers).iter().any(|typed| typed.is_same_address(process))
     }
@@ -149,41 +132,15 @@ impl Admin {
         inventory: &Inventory,
         lost: &[Endpoint],
     ) -> Output {
-        if inventory.selected.is_some() {
-            return output;
+        if inventory.selected.is_none() {
+            output.json["not_covered"] = json!({});
         }
-        output.json["not_covered"] = json!({});
-        for (address, listing) in &inventory.processes {
-            let gap = match listing {
-                Listing::Listed { hidden: 0 } => continue,
-                Listing::Listed { hidden } => {
-                    format!(
-                        "{} with the option `disable_cli` on {address}",
-                        count_of(*hidden, "group")
-                    )
-                }
-                Listing::Unsupported(error) | Listing::Failed(error)
-                    if self.is_current(inventory, address) =>
-                {
-                    let has_failed = matches!(listing, Listing::Failed(_));
-                    output = output.fail_if(has_failed && !lost.contains(address));
-                    let is_stale = has_failed && !inventory.has_member_at(address);
-                    let advice =
-                        if is_stale { "; if it was replaced, remove it from PEERS" } else { "" };
-                    format!("any group that only {address} hosts ({}){advice}", error.message())
-                }
-                _ => continue,
-            };
-            output.text += &format!("\nnot covered: {gap}");
-            output.json["not_covered"][address.to_string()] = json!(gap);
+        for Gap { process, description, has_failed } in inventory.gaps() {
+            output = output.fail_if(has_failed && !lost.contains(process));
+            output.text += &format!("\nnot covered: {description}");
+            output.json["not_covered"][process.to_string()] = json!(description);
         }
         output
-    }
-
-    /// Returns whether `process` is still in use. Any other is known only from the
-    /// outdated configuration of a removed member.
-    fn is_current(&self, inventory: &Inventory, process: &Endpoint) -> bool {
-        self.is_in_peers(process) || inventory.has_member_at(process)
     }
 }
 

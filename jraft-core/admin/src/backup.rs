@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use indicatif::{HumanBytes, ProgressBar};
+use indicatif::ProgressBar;
 use jraft_cluster::admin::BackupInfo;
 use jraft_core::backup::{self, BackupError, BackupKind, Description, Target};
 use jraft_core::internal::health::NodeReportExt;
+use jraft_core::internal::health::format_bytes;
 use jraft_core::internal::{MACHINE_FILE, Part, StoppedDirectory, TargetExt};
 use jraft_core::snapshot::SnapshotTable;
 use jraft_core::{GroupId, RaftError, Status};
@@ -180,7 +181,7 @@ impl Admin {
             .map_or_else(|| "a group".to_owned(), |name| format!("group {name}"));
         let index = table.last.id.index;
         let bytes = table.bytes();
-        let text = format!("{action} {name} up to entry {index} ({})", HumanBytes(bytes));
+        let text = format!("{action} {name} up to entry {index} ({})", format_bytes(bytes));
         let output =
             Output::new(text, json!({ "group": table.group, "index": index, "bytes": bytes }));
         Ok(match backup::describe(&self.runtime, dir).await? {
@@ -224,7 +225,8 @@ pub(crate) async fn back_up_cluster(
 
 /// Reports on the backup of a cluster.
 pub(crate) fn cluster_output(action: &str, info: &BackupInfo) -> Output {
-    let text = format!("{action} {} ({})", count_of(info.shards, "shard"), HumanBytes(info.bytes));
+    let text =
+        format!("{action} {} ({})", count_of(info.shards, "shard"), format_bytes(info.bytes));
     with_description(Output::new(text, json!(info)), &info.description)
 }
 

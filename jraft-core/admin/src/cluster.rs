@@ -8,11 +8,10 @@ use jraft_cluster::Error;
 use jraft_cluster::admin::{Admin, InitOptions, Recovery, RestoreOptions};
 use jraft_cluster::placement::Group;
 use jraft_core::members::{Endpoint, ParseError};
-use jraft_core::{RaftError, Status};
 use serde_json::json;
 
 use crate::backup::{WITHOUT_QUORUM, back_up_cluster, cluster_output};
-use crate::output::{Failure, Output, confirm, count_of, join};
+use crate::output::{Failure, Output, confirm, count_of, list};
 use crate::paths::local_path;
 use crate::typed::{List, parse_duration};
 
@@ -30,9 +29,6 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         options: InitArgs,
     },
-    /// The same as `status`
-    #[command(hide = true)]
-    Status,
     /// Move all replicas off machines, and remove them from the cluster
     ///
     /// A machine may be up or down. When it runs, it deletes its data and exits. The cluster keeps
@@ -221,7 +217,7 @@ impl std::str::FromStr for ReplaceAfter {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let status = Status::new(RaftError::UNKNOWN, error.to_string());
+        let status = error.to_status();
         if matches!(error, Error::Incomplete(_)) {
             Self::unknown(status)
         } else {
@@ -245,7 +241,6 @@ impl ClusterCommand {
                     Err(error) => Err(error.into()),
                 }
             }
-            Self::Status => unreachable!("`Admin::run` handles it"),
             Self::Drain { machines, cancel } => {
                 drain(&admin, &List::concat(machines), *cancel).await
             }
@@ -285,11 +280,11 @@ impl ClusterCommand {
 async fn drain(admin: &Admin, machines: &[Endpoint], cancel: bool) -> Result<Output, Failure> {
     if cancel {
         admin.cancel_drain(machines).await?;
-        let text = format!("kept {} in the cluster", join(machines));
+        let text = format!("kept {} in the cluster", list(machines));
         return Ok(Output::new(text, json!({ "kept": machines })));
     }
     admin.drain(machines).await?;
-    let text = format!("drained and removed {}", join(machines));
+    let text = format!("drained and removed {}", list(machines));
     Ok(Output::new(text, json!({ "drained": machines })))
 }
 
@@ -339,7 +334,7 @@ fn format_recovery(plan: &Recovery) -> String {
     if !plan.lost.is_empty() {
         lines.push(format!(
             "These machines are removed, and can rejoin only without their data: {}",
-            join(&plan.lost)
+            list(&plan.lost)
         ));
     }
     if plan.forced.is_empty() && plan.missing.is_empty() {

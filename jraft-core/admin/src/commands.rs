@@ -6,14 +6,14 @@ use std::slice;
 use clap::CommandFactory;
 use indicatif::ProgressBar;
 use jraft_core::internal::CliServiceExt;
-use jraft_core::internal::health::Group;
+use jraft_core::internal::health::{Group, assess};
 use jraft_core::members::Endpoint;
+use jraft_core::status::ProblemKind;
 use jraft_core::{Error, GroupId, RaftError, Rejection};
 use serde_json::json;
 
 use crate::admin::{Admin, endpoints};
 use crate::args::{Args, Command};
-use crate::cluster::ClusterCommand;
 use crate::members::{LEADER_TIMEOUT, Members};
 use crate::output::{Failure, Output, count_of, rejection, summarize};
 use crate::progress;
@@ -37,9 +37,7 @@ impl Admin {
 
         let members = self.group.as_ref().map(|group| Members { admin: self, group });
         match command {
-            Command::Status | Command::Cluster(ClusterCommand::Status) => {
-                self.wait_until_healthy().await
-            }
+            Command::Status => self.wait_until_healthy().await,
             Command::Init => self.init().await,
             Command::CanRestart { address } => self.can_restart(address.as_ref()).await,
             Command::Completions { shell } => Ok(completions(*shell)),
@@ -95,11 +93,11 @@ impl Admin {
     async fn rebalance_everywhere(&self) -> Result<Output, Failure> {
         let mut results = self.cli.rebalance_everywhere(&endpoints(&self.peers)).await?;
         let inventory = self.try_inventory(&[]).await;
-        let health = self.assess(&inventory, /* previous */ None);
+        let health = assess(&inventory, /* previous */ None);
         // Groups without a leader and unhealthy members were left out of the balance.
         for group in &health.groups {
-            if let Some(problem) = group.problems.first() {
-                let error = rejection(RaftError::EAGAIN, problem.cause.clone());
+            if !group.problems.is_empty() {
+                let error = rejection(RaftError::EAGAIN, group.causes());
                 results.entry(group.group.clone()).or_insert(Err(error));
             }
         }
@@ -137,7 +135,8 @@ impl Admin {
         // Each member has also verified its database.
         let checked = self.try_inventory(&[]).await;
         let nodes = checked.groups.values().flat_map(|group| group.nodes.values());
-        let problems: BTreeSet<&String> = nodes.flat_map(|node| &node.database_problems).collect();
+        let faults = nodes.flat_map(|node| node.faults_of(ProblemKind::Database));
+        let problems: BTreeSet<&String> = faults.map(|fault| &fault.detail).collect();
         for problem in &problems {
             output.text += &format!("\n{problem}");
         }

@@ -10,6 +10,7 @@ mod commands;
 mod init;
 mod members;
 mod output;
+mod overview;
 mod paths;
 mod progress;
 mod reset;

@@ -5,8 +5,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use jraft_core::admin::GroupResults;
-use jraft_core::internal::health::TransferTable;
-use jraft_core::members::Endpoint;
+pub(crate) use jraft_core::internal::health::{count_of, list};
 use jraft_core::{Error, GroupId, PeerId, RaftError, Rejection, Status};
 use serde_json::{Value, json};
 
@@ -28,13 +27,11 @@ pub(crate) struct Output {
     pub(crate) exit_code: u8,
     /// A next step for the operator, printed to stderr, or as the field `hint` with `--json`.
     pub(crate) hint: Option<String>,
-    /// Whether this status shows an upgrade in progress, for which `--wait` waits.
-    pub(crate) is_upgrading: bool,
 }
 
 impl Output {
     pub(crate) fn new(text: String, json: Value) -> Self {
-        Self { text, json, exit_code: 0, hint: None, is_upgrading: false }
+        Self { text, json, exit_code: 0, hint: None }
     }
 
     /// Lists peers one per line, or as a JSON array under `key`.
@@ -47,11 +44,11 @@ impl Output {
     /// nodes' command lines. If nodes with empty disks were started with the old list, they could
     /// bootstrap a second group.
     pub(crate) fn voters_after_change(voters: &[PeerId]) -> Self {
-        let list: Vec<String> = voters.iter().map(PeerId::to_string).collect();
+        let addresses: Vec<String> = voters.iter().map(PeerId::to_string).collect();
         let hint = format!(
             "If seeds, PEERS or an initial configuration still name a former member, update them. \
              The voters are {}.",
-            list.join(",")
+            addresses.join(",")
         );
         Self { hint: Some(hint), ..Self::peers("peers", voters) }
     }
@@ -233,11 +230,6 @@ pub(crate) fn list_names(groups: &[&GroupId]) -> String {
     }
 }
 
-/// Formats a count with its noun, such as `1 group` or `2 groups`.
-pub(crate) fn count_of(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
 pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
@@ -260,18 +252,17 @@ fn ask(prompt: &str) -> io::Result<String> {
     Ok(input)
 }
 
-/// Formats the table of transfers. There are no lines if it is empty.
-pub(crate) fn transfer_lines(table: &TransferTable<'_>) -> Vec<String> {
-    if table.rows.is_empty() {
-        return Vec::new();
+/// Like [`align`], but omits each column that has only its header, which is the first row.
+pub(crate) fn align_used_columns<const N: usize>(
+    mut rows: Vec<[String; N]>,
+    is_number: impl Fn(usize) -> bool,
+) -> Vec<String> {
+    for column in 0..N {
+        if rows[1..].iter().all(|row| row[column].is_empty()) {
+            rows[0][column].clear();
+        }
     }
-    let mut rows = vec![TransferTable::COLUMNS.map(str::to_uppercase)];
-    rows.extend(table.rows.iter().map(|row| row.cells()));
-    let mut lines = align(&rows, |column| (4..7).contains(&column));
-    if table.omitted > 0 {
-        lines.push(format!("and {}", count_of(table.omitted, "more transfer")));
-    }
-    lines
+    align(&rows, is_number)
 }
 
 /// Aligns the cells of a table, and returns its lines. The columns for which `is_number` holds are
@@ -329,9 +320,4 @@ pub(crate) fn print(
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
         _ => Ok(ExitCode::from(exit_code)),
     }
-}
-
-/// Lists addresses, separated by commas.
-pub(crate) fn join<'a>(addresses: impl IntoIterator<Item = &'a Endpoint>) -> String {
-    addresses.into_iter().map(Endpoint::to_string).collect::<Vec<_>>().join(", ")
 }

@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle};
 use jraft_cluster::admin::Progress;
 use jraft_core::backup::OnBytes;
+use jraft_core::internal::health::format_bytes;
 
 const COUNT: &str = "{bar:30} {eta} left, {pos}/{len} {wide_msg}";
 const BYTES: &str = "{bar:30} {eta} left, {bytes}/{total_bytes} {wide_msg}";
@@ -69,9 +70,9 @@ impl Display {
     fn show_bytes(&self, action: &str, done: u64, total: u64) {
         let (template, of_total) = match total {
             0 => (BYTES_WITHOUT_TOTAL, String::new()),
-            _ => (BYTES, format!(" of {}", HumanBytes(total))),
+            _ => (BYTES, format!(" of {}", format_bytes(total))),
         };
-        self.print(format!("{}{of_total} {action}", HumanBytes(done)), LINE_INTERVAL);
+        self.print(format!("{}{of_total} {action}", format_bytes(done)), LINE_INTERVAL);
         self.draw(template, action.to_owned(), done, total);
     }
 

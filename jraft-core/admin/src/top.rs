@@ -3,17 +3,17 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
-use jraft_core::internal::health::{GroupHealth, InventoryHealth, MemberHealth, format_duration};
+use jraft_core::internal::health::{format_duration, format_micros};
+use jraft_core::status::{GroupHealth, MemberHealth, Overview};
 use serde_json::json;
 
 use crate::admin::{Admin, endpoints};
-use crate::cluster_status;
-use crate::output::{Failure, Output, align, or_dash};
-use crate::status::{format_processes, format_transfers};
+use crate::output::{Failure, Output, align, list, or_dash};
+use crate::overview::Deployment;
 
 /// The number of groups that `top` shows.
 const TOP_GROUPS: usize = 15;
-/// The interval between redraws, and the period over which rates are computed.
+/// The interval between redraws, and the period over which latencies are computed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const CLUSTER_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Moves the cursor to the top left and clears the screen.
@@ -23,43 +23,20 @@ const HEADERS: [&str; 7] =
 
 impl Admin {
     /// Redraws the table until interrupted. If `once` is set or stdout is not a terminal, returns a
-    /// single table instead. Rates are computed from two inventories taken one interval apart.
+    /// single table instead.
     pub(crate) async fn top(&self, once: bool) -> Result<Output, Failure> {
         let is_interactive = !once && io::stdout().is_terminal();
-        let (mut output, mut health) = self.sample(/* previous */ None).await?;
+        let mut deployment = self.deployment(/* previous */ None).await?;
         loop {
-            if is_interactive && !redraw(&output.text) {
+            if is_interactive && !redraw(&screen(&deployment).text) {
                 return Ok(Output::new(String::new(), json!({})));
             }
             self.runtime.env().sleep(REFRESH_INTERVAL).await;
-            let (next_output, next_health) = self.sample(Some(&health)).await?;
+            deployment = self.deployment(Some(deployment.overview())).await?;
             if !is_interactive {
-                return Ok(next_output);
+                return Ok(screen(&deployment));
             }
-            output = next_output;
-            health = next_health;
         }
-    }
-
-    /// Returns one screen of `top`, and the assessment from which the next one computes its rates.
-    async fn sample(
-        &self,
-        previous: Option<&InventoryHealth>,
-    ) -> Result<(Output, InventoryHealth), Failure> {
-        let inventory = self.try_inventory(&[]).await;
-        let health = self.assess(&inventory, previous);
-        if let Some(status) = self.cluster_status().await? {
-            let mut output = cluster_status::output(&status);
-            output.text += &format!("\n\n{}", format_busiest(&health));
-            output.json["commits_per_s"] = json!(health.commits_per_s);
-            return Ok((output, health));
-        }
-        let text = match &health.groups[..] {
-            [group] => format_group(group),
-            _ => format!("{}\n\n{}", format_processes(&health), format_busiest(&health)),
-        };
-        let output = Output::new(text, json!(health)).fail_if(!health.is_healthy());
-        Ok((self.add_coverage(output, &inventory, &[]), health))
     }
 
     /// Serves the status page until interrupted.
@@ -99,43 +76,45 @@ fn redraw(text: &str) -> bool {
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_ok()
 }
 
-fn format_busiest(health: &InventoryHealth) -> String {
+fn screen(deployment: &Deployment) -> Output {
+    let mut output = deployment.output(replication_table);
+    let overview = deployment.overview();
+    if overview.groups.len() > 1 {
+        output.text += &format!("\n\n{}", busiest_table(overview).join("\n"));
+    }
+    output
+}
+
+fn busiest_table(overview: &Overview) -> Vec<String> {
     let rate = |rate: Option<f64>| or_dash(rate.map(|rate| format!("{rate:.0}")));
-    let mut rows = vec![["GROUP", "LEADER", "COMMITS/S", "PROBLEMS"].map(str::to_owned)];
-    for group in health.groups.iter().take(TOP_GROUPS) {
+    let mut rows = vec![["GROUP", "LEADER", "COMMITS/S", "READS/S", "PROBLEMS"].map(str::to_owned)];
+    for group in overview.groups.iter().take(TOP_GROUPS) {
         rows.push([
-            group.group.to_string(),
+            group.label.clone(),
             or_dash(group.leader.as_ref()),
             rate(group.load.commits_per_s),
+            rate(group.load.reads_per_s),
             group.causes(),
         ]);
     }
-    rows.push(["all".to_owned(), String::new(), rate(health.commits_per_s), String::new()]);
-    align(&rows, |column| column == 2).join("\n")
+    let [commits, reads] = [overview.load.commits_per_s, overview.load.reads_per_s].map(rate);
+    rows.push(["all".to_owned(), String::new(), commits, reads, String::new()]);
+    align(&rows, |column| (2..4).contains(&column))
 }
 
-fn format_group(group: &GroupHealth) -> String {
+/// Returns a line with the load of one group, and a table of its members.
+fn replication_table(group: &GroupHealth) -> Vec<String> {
     let load = &group.load;
-    let mut text = format!("{}. {}: {}\n", group.verdict, group.group, group.summary);
-    let commits = load.commits_per_s.map(|rate| format!("{rate:.0} commits/s"));
-    let latency = load.proposal_p99_us.map(|micros| format!("p99 {}", format_micros(micros)));
-    let queued = load.queued.map(|count| format!("{count} queued"));
-    let load: Vec<String> = [commits, latency, queued].into_iter().flatten().collect();
-    text += &format!("{}\n\n", load.join(", "));
-
+    let figures = [
+        load.commits_per_s.map(|rate| format!("{rate:.0} commits/s")),
+        load.reads_per_s.map(|rate| format!("{rate:.0} reads/s")),
+        load.proposal_p99_us.map(|micros| format!("p99 {}", format_micros(micros))),
+        load.queued.map(|count| format!("{count} queued")),
+    ];
     let mut rows = vec![HEADERS.map(str::to_owned)];
     rows.extend(group.members.iter().map(row_cells));
-    let lines = align(&rows, |column| column >= 2);
-    let (header, member_lines) = lines.split_first().expect("the table has a header");
-    text += &format!("{header}\n");
-    for (line, member) in member_lines.iter().zip(&group.members) {
-        text += &format!("{line}\n");
-        for warning in &member.warnings {
-            text += &format!("    {warning}\n");
-        }
-    }
-    text += &format_transfers(std::slice::from_ref(group));
-    text.trim_end().to_owned()
+    let figures = vec![list(figures.into_iter().flatten()), String::new()];
+    [figures, align(&rows, |column| column >= 2)].concat()
 }
 
 fn row_cells(member: &MemberHealth) -> [String; 7] {
@@ -152,8 +131,4 @@ fn row_cells(member: &MemberHealth) -> [String; 7] {
         or_dash(member.fsync_p99_us.map(format_micros)),
         or_dash(member.apply_p99_us.map(format_micros)),
     ]
-}
-
-fn format_micros(micros: u64) -> String {
-    format_duration(Duration::from_micros(micros))
 }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use jraft_core::backup::BackupError;
+pub(crate) use jraft_core::internal::health::list;
 use jraft_core::members::ParseError;
 use jraft_core::option::OptionError;
 use jraft_core::rpc::RpcError;
@@ -152,11 +153,12 @@ impl Error {
         Self::Unavailable(ErrorDetails { message, source: first_source })
     }
 
-    /// Encodes this error for another process, which decodes it with [`Self::from_code`].
-    ///
-    /// The code is never `ENOENT`, with which a process rejects a request that it does not know.
-    pub(crate) fn to_status(&self) -> Status {
+    /// Returns the message with a code for the variant, as `jraft-admin --json` prints them.
+    pub fn to_status(&self) -> Status {
+        // Another process decodes this with `from_code`. The code is never `ENOENT`, with which a
+        // process rejects a request that it does not know.
         let code = match self {
+            Self::Exists => RaftError::EEXISTS,
             Self::InvalidInput(_) => RaftError::EINVAL,
             Self::AccessDenied(_) => RaftError::EACCES,
             Self::Unavailable(_) => RaftError::EAGAIN,
@@ -165,7 +167,7 @@ impl Error {
             // Only the sender knows whether its operation as a whole is incomplete.
             Self::Incomplete(_) => RaftError::ETIMEDOUT,
             Self::Drained | Self::Lost => RaftError::ESHUTDOWN,
-            Self::Exists | Self::Failed(_) => RaftError::EINTERNAL,
+            Self::Failed(_) => RaftError::EINTERNAL,
         };
         Status::new(code, self.to_string())
     }
@@ -347,8 +349,3 @@ macro_rules! ensure {
     };
 }
 pub(crate) use ensure;
-
-/// Formats a list for a message.
-pub(crate) fn list(items: impl IntoIterator<Item = impl ToString>) -> String {
-    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
-}

@@ -3,22 +3,23 @@
 //! The Prometheus metrics, the status page and `jraft-admin` are all derived from these. Counters
 //! start at 0 when the node starts. Durations carry their unit as a suffix: `_ms`, `_us`.
 //!
-//! Nodes and tools of different releases exchange these types, so a field that is added after a
-//! release needs a default.
+//! Nodes and tools of different releases exchange these types, so a missing field is empty.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use jraft_spi::metrics::HistogramSnapshot;
-use jraft_spi::{Endpoint, HistoryId, LogId, LogIndex, PeerId};
+use jraft_spi::{Endpoint, Fault, HistoryId, LogId, LogIndex, PeerId, ProblemKind};
 use serde::{Deserialize, Serialize};
 
+use crate::health::report::new_report;
 use crate::node_status::NodeStatus;
 use crate::peer_reports::versions::first_protocol_version;
 
 /// A node's status and health, as returned by `Node::report` and `CliService::list_groups`.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default = "missing_fields")]
 pub struct NodeReport {
     /// The node's identity, role, term, leader and configuration.
     pub status: NodeStatus,
@@ -33,33 +34,19 @@ pub struct NodeReport {
     /// its first migration.
     pub active_app_version: u32,
     /// The highest protocol version of jraft that this binary supports.
-    #[serde(default = "first_protocol_version")]
     pub protocol_version: u32,
     /// The protocol version that the log records, according to the entries that this node has
     /// applied. No older binary can run. 0 if it records none, as for a `StateMachine`, and from a
     /// binary with protocol version 1.
-    #[serde(default)]
     pub active_protocol_version: u32,
     /// Whether the application decides when its version rises, with
     /// `RaftGroupBuilder::version_limit`.
     pub has_version_limit: bool,
     /// Whether the node is running or replaying a migration of a `StoredApp`.
     pub is_migrating: bool,
-    /// Whether the commands of a `StoredApp` cannot run: its first migration has failed, or one
-    /// call of `apply` or `migrate` has taken at least 5 s.
-    pub are_commands_blocked: bool,
-    /// The problems of a `StoredApp` that concern more than one command: a failed or long
-    /// migration, and on the leader an error of `on_time` or `wake_at`, a stuck `apply`, or an
-    /// overload. Each is also one of the [`warnings`](Self::warnings).
-    pub app_failures: Vec<String>,
     /// The name and version of the database library of a `StoredApp`, such as `SQLite 3.51.1`, if
     /// its store reports one.
-    #[serde(default)]
     pub database_engine: Option<String>,
-    /// The problems of this node's database that do not stop it, such as a stale index. Each is
-    /// also one of the [`warnings`](Self::warnings).
-    #[serde(default)]
-    pub database_problems: Vec<String>,
     /// The node's wall clock, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
     /// The node's estimate of the group time at the moment of `wall_ms`. `None` if
@@ -72,19 +59,13 @@ pub struct NodeReport {
     pub full_snapshot: LogIndex,
     /// The snapshots that the node is sending to peers and backups. A transfer that waits for its
     /// turn to start is not listed.
-    #[serde(default)]
     pub transfers: Vec<TransferReport>,
-    /// Why the leader accepts only commands that free space, if it does.
-    #[serde(default)]
-    pub space_shortage: Option<String>,
     /// The number of additional voters that can fail before the group loses its quorum. Only voters
     /// that pass all checks count. Set only on the leader.
     pub failure_tolerance: Option<u64>,
-    /// Problems that need the operator's attention.
-    pub warnings: Vec<String>,
-    /// A description of the mismatch, if the members' hashes of their applied entries or of their
-    /// state differ. Set only on the leader, which compares the hashes.
-    pub state_divergence: Option<String>,
+    /// What needs the operator's attention. Only the leader reports
+    /// [`Diverged`](ProblemKind::Diverged), because it compares the members' hashes.
+    pub faults: Vec<Fault>,
     /// The node's incarnation: a random ID that changes when it loses data. 0 if it has none, as
     /// with SOFAJRaft.
     pub incarnation: u64,
@@ -106,25 +87,40 @@ pub struct NodeReport {
     pub removed: bool,
     /// The addresses at which the node looks for its group, including its own. Empty if it was
     /// started without seeds.
-    #[serde(default)]
     pub seeds: Vec<Endpoint>,
     /// Whether a node with seeds joins as a learner instead of a voter.
-    #[serde(default)]
     pub joins_as_learner: bool,
     /// Whether a node with seeds and without a log has only just started, so that the members of an
     /// existing group may not have contacted it yet.
-    #[serde(default)]
     pub is_listening: bool,
     /// A node that is or was a member, if a node with seeds and without a log knows of one.
-    #[serde(default)]
     pub known_member: Option<PeerId>,
+    /// What the node has done recently.
+    pub activity: Activity,
     /// The checks that fail, each with the reason.
     pub failed_checks: BTreeMap<Check, String>,
     /// The replication progress of each other member. Empty except on the leader.
     pub peers: BTreeMap<PeerId, PeerReport>,
 }
 
+/// Returns the values of the fields that an older release does not send. Each sends the status.
+fn missing_fields() -> NodeReport {
+    let group = "unknown".parse().expect("the name is valid");
+    let status = NodeStatus::new(group, Endpoint::new("unknown", 0).into());
+    NodeReport { protocol_version: first_protocol_version(), ..new_report(status) }
+}
+
 impl NodeReport {
+    /// Returns the node's [faults](Self::faults) of one kind.
+    pub fn faults_of(&self, kind: ProblemKind) -> impl Iterator<Item = &Fault> {
+        self.faults.iter().filter(move |fault| fault.kind == kind)
+    }
+
+    /// Returns whether the node has a [fault](Self::faults) of this kind.
+    pub fn has_fault(&self, kind: ProblemKind) -> bool {
+        self.faults_of(kind).next().is_some()
+    }
+
     /// Returns whether the node passes all checks except [`Check::Space`], as `/readyz` does.
     ///
     /// A ready node counts toward the quorum, can vote, and has persisted and applied the entries
@@ -171,6 +167,23 @@ impl NodeReport {
             )
         })
     }
+}
+
+/// The recent work of a node, and the size of its data. A value is `None` if it is unknown.
+#[non_exhaustive]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Activity {
+    /// The entries that the group has committed per second, over the last 2 to 4 s.
+    pub commits_per_s: Option<f64>,
+    /// The reads that this node has served per second, over the same time.
+    pub reads_per_s: Option<f64>,
+    /// The disk space of the database of a `StoredApp`.
+    pub database_bytes: Option<u64>,
+    /// The time since this node has sent a backup, if it has since its start.
+    pub last_backup_age_ms: Option<u64>,
+    /// The slowest recent calls, as in [`CallMetrics::slowest`](crate::CallMetrics::slowest).
+    pub slow_calls: Vec<crate::SlowCall>,
 }
 
 /// A snapshot that a node is sending.

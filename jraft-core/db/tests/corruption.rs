@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use jraft_core::admin::{CliService, explain};
 use jraft_core::backup::{BackupError, Target};
+use jraft_core::status::ProblemKind;
 use jraft_core::{Error, RaftError, Rejection, block_on};
 use jraft_db::sqlite::Sqlite;
 use jraft_test_support::logs::Messages;
@@ -69,8 +70,8 @@ fn with_corrupt<S: Table>(i: usize) -> (Cluster, Contents) {
 }
 
 fn is_corrupt(cluster: &Cluster, i: usize) -> bool {
-    let problems = cluster.member(i).node().report().database_problems;
-    problems.iter().any(|problem| problem.contains("is corrupt"))
+    let report = cluster.member(i).node().report();
+    report.faults_of(ProblemKind::Database).any(|fault| fault.detail.contains("is corrupt"))
 }
 
 /// Waits until member `i` has loaded a snapshot, and then writes through it.

@@ -8,6 +8,7 @@ use std::task::{Context, Waker};
 
 use jraft_core::admin::CliService;
 use jraft_core::memory::Network;
+use jraft_core::status::ProblemKind;
 use jraft_core::store::Location;
 use jraft_core::{ApplyContext, ApplyError, CommandError, Error, StoredApp, block_on};
 use jraft_db::sqlite::{Sqlite, Transaction, View};
@@ -115,7 +116,10 @@ fn command_is_not_evaluated_after_its_caller_has_timed_out<S: Table>() {
 
     apply_once(handle.new_request_id(), "after");
     assert!(!block_on(handle.read_local(S::contents)).unwrap().contains_key("late"));
-    assert_contains(service.node().report().app_failures.concat(), "commands are rejected");
+    let kinds: Vec<_> = service.node().report().faults.iter().map(|fault| fault.kind).collect();
+    assert_eq!(kinds, [ProblemKind::Overloaded]);
+    // The alert `JraftProposalsRejected` reads this count.
+    assert!(service.node().metrics().proposals.rejected["busy"] > 0);
     // The rejection has not used up the request ID.
     apply_once(id, "late");
 }
@@ -364,10 +368,14 @@ fn stuck_apply_shows_in_status() {
     let service = start::<Notes<Sqlite>>(cluster.builder(0));
     let lock = cluster.data_dir(0).with_extension("lock");
     let proposal = service.handle().propose(Command::Block(lock.clone()));
-    wait_until(|| service.node().report().app_failures.concat().contains("wait for `apply`"));
+    wait_until(|| has_fault(service.node(), ProblemKind::AppFailure, "commands wait for"));
     std::fs::remove_file(lock).unwrap();
     block_on(proposal).unwrap();
-    assert_eq!(service.node().report().app_failures, [""; 0]);
+    assert_eq!(service.node().report().faults, []);
+}
+
+fn has_fault(node: &jraft_core::Node, kind: ProblemKind, text: &str) -> bool {
+    node.report().faults_of(kind).any(|fault| fault.detail.contains(text))
 }
 
 #[test]
@@ -379,7 +387,7 @@ fn unique_index_is_created_once_duplicates_are_deleted() {
 
     let service = start::<Sql<2>>(single(&dir));
     let violation = "UNIQUE constraint failed: notes.text";
-    wait_until(|| service.node().report().warnings.concat().contains(violation));
+    wait_until(|| has_fault(service.node(), ProblemKind::MigrationFailed, violation));
     assert_eq!(write(&service, "DELETE FROM notes WHERE id = 2").unwrap(), 1);
     service.stop();
 

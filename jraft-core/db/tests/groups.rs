@@ -11,6 +11,7 @@ use jraft_core::backup::{BackupError, Target};
 use jraft_core::client::Client;
 use jraft_core::memory::Network;
 use jraft_core::option::RuntimeOptions;
+use jraft_core::status::ProblemKind;
 use jraft_core::storage::DiskFile;
 use jraft_core::store::TransactionOf;
 use jraft_core::{ApplyContext, ApplyError, Error, RaftGroupBuilder, RaftGroupService, Rejection};
@@ -346,6 +347,6 @@ fn corruption_that_backup_finds_fails_it_and_is_reported() {
     file.unwrap().write_at(1 << 20, &vec![0xff; 1 << 20]).unwrap();
     let error = back_up(&runtime, "a:1", tempdir().unwrap().path()).unwrap_err();
     assert_contains(error, "wrong checksum");
-    wait_until(|| !service.node().report().database_problems.is_empty());
+    wait_until(|| service.node().report().has_fault(ProblemKind::Database));
     assert!(service.node().is_leader());
 }

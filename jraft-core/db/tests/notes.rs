@@ -433,7 +433,7 @@ pub(crate) trait Member: Sync {
     }
 
     fn has_warning(&self, part: &str) -> bool {
-        self.node().report().warnings.iter().any(|warning| warning.contains(part))
+        self.node().report().faults.iter().any(|fault| fault.detail.contains(part))
     }
 }
 

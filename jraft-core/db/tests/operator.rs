@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use jraft_core::admin::{CliService, SqlResult, SqlValue};
 use jraft_core::internal::CliServiceExt;
-use jraft_core::internal::health::{GroupHealth, Inventory};
+use jraft_core::internal::health::{Inventory, assess_group};
 use jraft_core::memory::Network;
+use jraft_core::status::GroupHealth;
 use jraft_core::store::Location;
 use jraft_core::{ApplyContext, ApplyError, Configuration, Error, GroupId, RaftError};
 use jraft_core::{RaftGroupBuilder, RaftGroupService, Rejection, StoredApp, block_on};
@@ -137,11 +138,11 @@ impl<const V: u32> Group<V> {
     fn health(&self) -> GroupHealth {
         let inventory = Inventory::new(Some(name()));
         let inventory = block_on(self.cli.discover(inventory, conf().peers(), TIME_LIMIT));
-        GroupHealth::new(&inventory, &inventory.groups[&name()])
+        assess_group(&inventory, &inventory.groups[&name()], /* previous */ None)
     }
 
     fn has_problem(&self, part: &str) -> bool {
-        self.health().problems.iter().any(|problem| problem.detail.contains(part))
+        self.health().problems.iter().any(|problem| problem.details.concat().contains(part))
     }
 }
 

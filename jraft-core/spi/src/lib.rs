@@ -14,11 +14,14 @@
 
 // A hidden module is for the other jraft crates only. Do not re-export a public type from one:
 // rustdoc would omit its fields and methods, and `.ci/run public-api` would not see them change.
+#[doc(hidden)]
+pub mod advice;
 mod cause;
 mod conf;
 mod entity;
 pub mod env;
 mod error;
+mod fault;
 #[doc(hidden)]
 pub mod format;
 pub mod identity;
@@ -47,6 +50,7 @@ pub use entity::{
 #[doc(hidden)]
 pub use entity::{PeerMap, crc64};
 pub use error::{RaftError, Status};
+pub use fault::{Fault, ProblemKind};
 pub use option::{
     ApplyTaskMode, NodeOptions, OptionError, OptionRow, OptionWarning, RaftOptions, ReadOnlyOption,
     RpcProtocol, RuntimeOptions,

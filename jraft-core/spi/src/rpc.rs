@@ -46,7 +46,8 @@ pub enum RpcError {
         /// The reason why the connection closed.
         reason: String,
     },
-    /// The connection failed or was closed because one side rejected the other's TLS certificate.
+    /// The connection failed or was closed because one side rejected the other's TLS certificate,
+    /// or because this side has none.
     #[error("TLS connection to {to} failed: {reason}")]
     Certificate {
         /// The remote endpoint.

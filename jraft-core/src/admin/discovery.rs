@@ -86,6 +86,7 @@ impl CliService {
         timeout: Duration,
     ) -> BoxFuture<'a, Inventory> {
         Box::pin(async move {
+            inventory.seeds.extend(seeds.iter().map(|seed| seed.endpoint().clone()));
             let selected = &inventory.selected.clone();
             let skipped: BTreeSet<Endpoint> = inventory.processes.keys().cloned().collect();
             let mut queried = BTreeSet::new();

@@ -27,6 +27,7 @@ impl CliService {
     ///
     /// # Errors
     /// - `EAGAIN`: no reachable member knows a leader. The message includes each member's error.
+    /// - `EACCES`: the members that respond do not accept this process's credentials.
     /// - `EPERM`: none of the nodes in `conf` is a member. The message lists the known members.
     /// - `ENOENT`: the group does not exist at these addresses.
     pub async fn get_leader(
@@ -41,7 +42,7 @@ impl CliService {
     /// Returns the leader of the group, retrying until one is elected or `timeout` expires.
     ///
     /// # Errors
-    /// Returns `EAGAIN` if there is still no leader at the timeout. Returns `EPERM` or `ENOENT`
+    /// Returns `EAGAIN` if there is still no leader at the timeout. Returns the other errors
     /// without waiting, in the same cases as [`get_leader`](Self::get_leader).
     pub async fn wait_for_leader(
         &self,
@@ -102,6 +103,9 @@ impl CliService {
                     requests.push(request(peer.clone(), RETRY_INTERVAL));
                 }
                 errors.insert(peer, error);
+                if errors.len() >= conf.peers().len() && denial(&errors).is_some() {
+                    break;
+                }
             }
             Err(rejection::from_remote_status(no_leader_error(group, conf, &errors)))
         })
@@ -114,6 +118,9 @@ fn no_leader_error(
     conf: &Configuration,
     errors: &BTreeMap<PeerId, Status>,
 ) -> Status {
+    if let Some(denial) = denial(errors) {
+        return denial.clone();
+    }
     // Report the error of a non-member only if none of the queried nodes is a member.
     let member_errors: Vec<&str> =
         errors.values().filter(|error| !is_non_member(error)).map(Status::message).collect();
@@ -126,6 +133,12 @@ fn no_leader_error(
         Some(_) => (RaftError::EAGAIN, member_errors.join("; ")),
     };
     Status::new(code, format!("Fail to get leader of group {group}: {reason}"))
+}
+
+/// Returns the error of a node that denies access, unless some member grants it.
+fn denial(errors: &BTreeMap<PeerId, Status>) -> Option<&Status> {
+    let has_access = errors.values().any(|error| error.is(RaftError::EAGAIN));
+    errors.values().find(|error| error.is(RaftError::EACCES)).filter(|_| !has_access)
 }
 
 /// Returns whether the error means that the node does not belong to the group.

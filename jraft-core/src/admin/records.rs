@@ -28,7 +28,7 @@ const CONCURRENT_DOWNLOADS: usize = 32;
 
 /// The records of the flight recorders of an inventory's nodes.
 #[derive(Clone, Debug, Default)]
-pub struct ClusterRecords {
+pub struct Recordings {
     /// The records of each group, with timestamps converted to the local clock.
     pub groups: BTreeMap<GroupId, Vec<Record>>,
     /// The processes whose records are incomplete, each with its first error. `ENOENT` means that
@@ -46,14 +46,14 @@ struct ClockSample {
 impl CliService {
     /// Returns the records of all nodes in `inventory`. Measures the clock offset once per process,
     /// and skips a process after its first timeout.
-    pub(crate) async fn records(&self, inventory: &Inventory) -> ClusterRecords {
+    pub(crate) async fn records(&self, inventory: &Inventory) -> Recordings {
         self.records_boxed(inventory).await
     }
 
     #[inline(never)]
-    fn records_boxed<'a>(&'a self, inventory: &'a Inventory) -> BoxFuture<'a, ClusterRecords> {
+    fn records_boxed<'a>(&'a self, inventory: &'a Inventory) -> BoxFuture<'a, Recordings> {
         Box::pin(async move {
-            let mut result = ClusterRecords::default();
+            let mut result = Recordings::default();
             let nodes = select_nodes(inventory, &mut result.errors);
             let one_per_process: BTreeMap<_, _> =
                 nodes.iter().map(|node| (node.id.endpoint(), *node)).collect();

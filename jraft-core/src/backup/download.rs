@@ -36,6 +36,8 @@ use crate::worker::snapshot::frames::{Frame, FrameDecoder, corrupt};
 const FIRST_HOLD_TIME: Duration = Duration::from_millis(250);
 /// How long the capture is repeated, which covers an election or the start of a process.
 const CAPTURE_RETRY_TIME: Duration = Duration::from_secs(20);
+/// For how long the capture is repeated without a warning. A busy group needs a few attempts.
+const SILENT_RETRY_TIME: Duration = Duration::from_secs(2);
 /// How often the whole backup starts again because a leader's process has stopped.
 const MAX_RESTARTS: u32 = 3;
 const CHUNKS_IN_FLIGHT: u64 = 4;
@@ -199,6 +201,7 @@ impl Target {
     ) -> Result<Attempt, Status> {
         let env = self.runtime.env();
         let deadline = env.clock.now() + CAPTURE_RETRY_TIME;
+        let mut warn_at = Some(env.clock.now() + SILENT_RETRY_TIME);
         let mut hold_time = FIRST_HOLD_TIME;
         loop {
             let attempt =
@@ -216,6 +219,10 @@ impl Target {
             };
             if is_permanent(&error) || env.clock.now() >= deadline {
                 return Err(error);
+            }
+            if warn_at.take_if(|time| env.clock.now() >= *time).is_some() {
+                slog::warn!(env.log, "the backup cannot start yet; retrying";
+                    "error" => error.message());
             }
             // The groups serve for most of the time, even if every attempt fails.
             env.sleep(2 * hold_time).await;
@@ -368,10 +375,17 @@ impl Attempt {
     }
 
     async fn renew_forever(&self) -> ! {
+        let mut has_contact = true;
         loop {
             self.env.sleep(RENEWAL_INTERVAL).await;
             // A session that has ended fails the next read.
-            drop(self.call_all(&BackupStep::Renew, RENEWAL_INTERVAL).await);
+            let result = self.call_all(&BackupStep::Renew, RENEWAL_INTERVAL).await;
+            if has_contact && let Err(error) = &result {
+                slog::warn!(self.env.log, "the source of the backup does not respond; waiting for \
+                    it before starting again"; "wait_s" => MAX_INTERRUPTION.as_secs(),
+                    "error" => error.message());
+            }
+            has_contact = result.is_ok();
         }
     }
 

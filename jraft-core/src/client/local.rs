@@ -54,5 +54,5 @@ impl LocalMembers {
 fn serves_calls(node: &Node) -> bool {
     let node = node.inner();
     node.client_server.lock().is_some()
-        && node.with_state(|state| state.is_ready(node.env.clock.now()))
+        && node.with_state(|state| state.is_healthy(node.env.clock.now()))
 }

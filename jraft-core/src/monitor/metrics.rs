@@ -8,6 +8,7 @@ use jraft_consensus::{
     TransferReport,
 };
 use jraft_spi::PeerId;
+use jraft_spi::ProblemKind;
 use jraft_spi::metrics::HistogramSnapshot;
 
 /// The data from which the metrics of a node are read.
@@ -69,6 +70,12 @@ impl Metric {
     }
 }
 
+/// An overload is no failure of the application. `jraft_proposals_rejected_total` shows it.
+fn has_app_failed(report: &NodeReport) -> bool {
+    let kinds = [ProblemKind::MigrationFailed, ProblemKind::AppFailure, ProblemKind::SaveStalled];
+    kinds.into_iter().any(|kind| report.has_fault(kind))
+}
+
 const fn flag(value: bool) -> f64 {
     if value { 1.0 } else { 0.0 }
 }
@@ -117,18 +124,18 @@ pub(super) const METRICS: &[Metric] = &[
     metric(
         "state_diverged",
         "1 if the leader has detected a member with a different state or applied log",
-        Gauge(|node| flag(node.report.state_divergence.is_some())),
+        Gauge(|node| flag(node.report.has_fault(ProblemKind::Diverged))),
     ),
     metric(
         "app_failed",
-        "1 if a migration, `on_time` or `wake_at` has failed, or the application is too slow",
-        Gauge(|node| flag(!node.report.app_failures.is_empty())),
+        "1 if a migration, `on_time` or `wake_at` has failed, or a call or a save is stuck",
+        Gauge(|node| flag(has_app_failed(&node.report))),
     )
     .scope(Scope::Max),
     metric(
         "database_problem",
         "1 if the database has a problem that does not stop the node, such as a stale index",
-        Gauge(|node| flag(!node.report.database_problems.is_empty())),
+        Gauge(|node| flag(node.report.has_fault(ProblemKind::Database))),
     )
     .scope(Scope::Max),
     metric(
@@ -468,7 +475,7 @@ pub(super) const GROUP_STATES: [(&str, IsInState); 9] = [
     }),
     ("lost_data", |report| report.lost_data),
     ("halted", |report| report.status.halted.is_some()),
-    ("diverged", |report| report.state_divergence.is_some()),
+    ("diverged", |report| report.has_fault(ProblemKind::Diverged)),
     ("failed", |report| report.status.role == Role::Error),
 ];
 

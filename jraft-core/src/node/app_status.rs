@@ -7,6 +7,7 @@ use std::time::Duration;
 use jraft_consensus::NodeReport;
 use jraft_consensus::health::{FsmMethod, LONG_CALL_THRESHOLD};
 use jraft_spi::env::{Env, MonoTime};
+use jraft_spi::{Fault, ProblemKind};
 
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -14,7 +15,7 @@ use crate::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 /// How long the status shows that a command was rejected because of an overload.
 const OVERLOAD_REPORT_TIME: Duration = Duration::from_secs(10);
 const OVERLOAD: &str = "overloaded within the last 10 s: commands are rejected, because they would \
-                        wait too long. If this persists, lower the load, or make `apply` faster";
+                        wait too long";
 
 /// The parts of an application whose failure no caller may see, and that the status therefore
 /// reports.
@@ -24,6 +25,15 @@ pub(crate) enum AppPart {
     Migration,
     OnTime,
     WakeAt,
+}
+
+impl AppPart {
+    const fn problem_kind(self) -> ProblemKind {
+        match self {
+            Self::Migration => ProblemKind::MigrationFailed,
+            Self::OnTime | Self::WakeAt => ProblemKind::AppFailure,
+        }
+    }
 }
 
 /// The version and the current failures of an application. The FSM worker sets them.
@@ -114,11 +124,15 @@ impl AppStatus {
         report.active_protocol_version = self.protocol_version();
         report.has_version_limit = self.has_version_limit.load(Ordering::Relaxed);
         report.is_migrating = matches!(running_call, Some((FsmMethod::Migrate, _)));
-        report.app_failures.extend(self.failures.lock().values().cloned());
         report.database_engine = self.database_engine.get().cloned();
-        report.database_problems.extend_from_slice(&self.database_problems.lock());
-        report.are_commands_blocked =
-            report.active_app_version == 0 && self.failure(AppPart::Migration).is_some();
+        for (part, failure) in &*self.failures.lock() {
+            let mut fault = Fault::new(part.problem_kind(), failure);
+            fault.blocks_commands = *part == AppPart::Migration && report.active_app_version == 0;
+            report.faults.push(fault);
+        }
+        for problem in &*self.database_problems.lock() {
+            report.faults.push(Fault::new(ProblemKind::Database, problem));
+        }
 
         // Commands that wait for their round are not in the log, so no member appears to lag.
         if let Some((
@@ -129,13 +143,11 @@ impl AppStatus {
         {
             let method = method.name();
             let seconds = elapsed.as_secs();
-            report.are_commands_blocked = true;
-            report
-                .app_failures
-                .push(format!("commands wait for `{method}`, which has run for {seconds} s"));
+            let detail = format!("commands wait for `{method}`, which has run for {seconds} s");
+            report.faults.push(Fault::blocking(ProblemKind::AppFailure, detail));
         }
         if self.is_overloaded(now) {
-            report.app_failures.push(OVERLOAD.to_owned());
+            report.faults.push(Fault::new(ProblemKind::Overloaded, OVERLOAD));
         }
     }
 }

@@ -36,6 +36,7 @@ impl PeriodicChecks {
         self.leader_change.poll(node);
         self.load_sampler.poll(node);
         self.ping_sampler.poll(node);
+        node.sample_activity();
         if let Some(snapshots) = &node.storage.snapshots {
             snapshots.saves.report(&node.inbox);
         }

@@ -38,7 +38,7 @@ pub use jraft_rpc::internal::{Role, Secrets};
 pub use logging::default_logger::default_logger;
 #[cfg(feature = "tracing")]
 pub use logging::tracing::tracing_logger;
-pub use runtime::monitoring::{ClusterMonitor, ClusterView};
+pub use runtime::monitoring::{ClusterMonitor, ClusterOverview};
 #[cfg(feature = "tls")]
 pub use runtime::tls::{PlaintextPolicy, TlsFiles};
 pub use runtime::{MetricsLevel, Runtime, RuntimeBuilder, UserClient};

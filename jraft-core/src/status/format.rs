@@ -1,4 +1,4 @@
-//! Formats numbers for people.
+//! Formats numbers and lists for people.
 
 use std::time::Duration;
 
@@ -22,6 +22,34 @@ pub fn format_seconds(duration: Duration) -> String {
         seconds @ ..10 => format!("{seconds} s"),
         _ => format_duration(duration),
     }
+}
+
+/// Like [`format_duration`], for a number of microseconds.
+pub fn format_micros(micros: u64) -> String {
+    format_duration(Duration::from_micros(micros))
+}
+
+/// Formats `71200` as `71,200`.
+pub fn format_count(number: u64) -> String {
+    let digits = number.to_string();
+    let mut text = String::new();
+    for (position, digit) in digits.chars().enumerate() {
+        if position > 0 && (digits.len() - position).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// Formats a count with its noun, such as `1 group` or `2 groups`.
+pub fn count_of(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Lists items, separated by commas.
+pub fn list(items: impl IntoIterator<Item = impl ToString>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 /// Formats a size with a binary unit, such as `1.5 GiB`.

@@ -1,87 +1,106 @@
-//! Assesses the health of one group of an inventory.
-//!
-//! `jraft-admin` and the status page both display a [`GroupHealth`], so they agree on what is
-//! unhealthy. The rules are in `rules`.
-
-#![allow(missing_docs, reason = "hidden from the documentation")]
+//! Assesses the health of one group of an inventory. The rules are in `rules`.
 
 use std::fmt;
 use std::time::Duration;
 
 use jraft_consensus::health::report::spare_voters;
 use jraft_consensus::{Check, NodeMetrics, NodeReport, PeerReport, TransferReport};
-use jraft_spi::metrics::HistogramSnapshot;
-use jraft_spi::{Configuration, GroupId, LogId, LogIndex, PeerId, Term};
+use jraft_spi::{Configuration, GroupId, LogId, LogIndex, PeerId, ProblemKind, Term};
 use serde::Serialize;
 
-use super::format::format_duration;
-use super::inventory::NodeReportExt;
-use super::inventory::{Group, Inventory, Listing, SPLIT_BRAIN_ADVICE, are_in_different_groups};
-use super::problem::{Problem, ProblemKind, Verdict};
+use super::format::{format_duration, list};
+use super::inventory::{Group, Inventory, Listing, NodeReportExt, are_in_different_groups};
+use super::load::{Load, p99_us};
+use super::problem::{Finding, Verdict};
 use super::protocol::ProtocolState;
 use super::rules::Subject;
-use super::transfers::TransferTable;
 use super::upgrade::UpgradeState;
 
+/// The health of one group, as its leader sees it, or else its most advanced member.
 #[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
 pub struct GroupHealth {
+    /// Its name.
     pub group: GroupId,
+    /// What an operator calls it: its name, or in a cluster for example `shard 3`.
+    pub label: String,
+    /// The severity of its worst problem.
     pub verdict: Verdict,
     /// One or two sentences that name the leader and state how many failures the group tolerates.
     pub summary: String,
+    /// The leader, if there is one.
     pub leader: Option<PeerId>,
+    /// The current term.
     pub term: Term,
+    /// The voters and the learners.
     pub conf: Configuration,
+    /// The number of further voters that can fail, if the leader has reported it.
     pub failure_tolerance: Option<u64>,
     /// The voters that must not be stopped now.
     pub critical_voters: Vec<PeerId>,
+    /// The commit index.
     pub committed: LogIndex,
+    /// Its recent work.
     pub load: Load,
+    /// How far an upgrade of the application has come in this group.
     pub app_versions: Option<UpgradeState>,
+    /// How far an upgrade of jraft itself has come in this group.
     pub protocol_versions: Option<ProtocolState>,
-    /// The most severe first. Empty if the group is healthy.
-    pub problems: Vec<Problem>,
+    /// What is wrong with the whole group, and then with its members.
+    pub problems: Vec<Finding>,
     /// The members in configuration order, then any other nodes with this group name.
     pub members: Vec<MemberHealth>,
     /// The snapshots that its nodes are sending.
     pub transfers: Vec<TransferReport>,
-    /// The node from which `load` was read, and its metrics.
+    /// The node from which the latencies of `load` were read, and its metrics.
     #[serde(skip)]
-    pub metrics: Option<(PeerId, NodeMetrics)>,
+    pub(crate) metrics: Option<(PeerId, NodeMetrics)>,
 }
 
 /// One node of a group. A value is `None` if the report that contains it is unavailable.
 #[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
 pub struct MemberHealth {
+    /// Its ID.
     pub peer: PeerId,
+    /// Its place in the configuration.
     pub kind: Membership,
+    /// Its role.
     pub role: MemberRole,
-    /// Whether the node needs the operator's attention.
+    /// Whether it needs the operator's attention. The problems of its group say why.
     pub unhealthy: bool,
-    /// The leader known to this node.
+    /// The leader that it knows.
     pub leader: Option<PeerId>,
+    /// Its term.
     pub term: Option<Term>,
+    /// The last entry of its log.
     pub last_log: Option<LogId>,
+    /// The last entry that it has applied.
     pub applied: Option<LogIndex>,
-    /// The index at which the state machine halted.
+    /// The index at which its state machine has halted.
     pub halted_at: Option<LogIndex>,
-    /// The leader's view of this node.
+    /// The leader's view of it.
     pub replication: Option<PeerReport>,
+    /// The p99 duration of its fsyncs, since its start.
     pub fsync_p99_us: Option<u64>,
-    /// The p99 duration of applying one batch.
+    /// The p99 duration of applying one batch, since its start.
     pub apply_p99_us: Option<u64>,
-    /// The version of this library.
+    /// The version of this library in its binary.
     pub version: Option<String>,
+    /// The application version of its binary.
     pub app_version: Option<u32>,
+    /// Its database library, such as `SQLite 3.51.1`.
     pub database_engine: Option<String>,
-    pub warnings: Vec<String>,
 }
 
 /// A node's place in the group's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum Membership {
+    /// The node counts toward the quorum.
     Voter,
+    /// The node receives the log, but does not vote.
     Learner,
     /// The node waits to be added, or its removal is not certain.
     NonMember,
@@ -91,14 +110,20 @@ pub enum Membership {
     OtherGroup,
 }
 
+/// What a node does, as far as the observer can tell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum MemberRole {
+    /// The node considers itself the leader.
     Leader,
+    /// The node knows another one as the leader.
     Follower,
+    /// The node knows no leader.
     NoLeader,
     /// The process responded, but did not report this node.
     Unknown,
+    /// The process did not respond.
     Unreachable,
 }
 
@@ -126,119 +151,92 @@ impl fmt::Display for MemberRole {
     }
 }
 
-/// The leader's load since the previous assessment. Without one, the latencies cover the time since
-/// the leader started.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
-pub struct Load {
-    pub commits_per_s: Option<f64>,
-    pub proposal_p99_us: Option<u64>,
-    pub fsync_p99_us: Option<u64>,
-    /// The length of the proposal queue.
-    pub queued: Option<u64>,
+/// Assesses one group of `inventory`. Its latencies cover the time since `previous`.
+pub fn assess_group(
+    inventory: &Inventory,
+    group: &Group,
+    previous: Option<&GroupHealth>,
+) -> GroupHealth {
+    let subject = Subject::new(inventory, group);
+    let Subject { view, leader, .. } = subject;
+    let status = &view.status;
+
+    let mut problems = subject.consistency_problems();
+    // Operators destroy removed members, so the configuration must be beyond doubt.
+    let is_conf_certain = status.is_leader() && problems.is_empty();
+    problems.extend(subject.outage());
+    problems.extend(subject.odd_one_out());
+    problems.extend(subject.reported_faults());
+    let mut members = subject.assess_members(&mut problems);
+
+    // The leader learns of a failure only after a delay.
+    let is_healthy =
+        |voter: &PeerId| members.iter().any(|member| member.peer == *voter && !member.unhealthy);
+    let spare = spare_voters(&status.conf, is_healthy);
+    // It also learns of a recovery only with the next heartbeat.
+    let have_all_recovered = problems.is_empty() && status.old_conf.is_empty();
+    let tolerance = |reported| if have_all_recovered { spare } else { spare.min(reported) };
+    members.extend(subject.assess_other_nodes(is_conf_certain, &mut problems));
+
+    let mut health = GroupHealth {
+        critical_voters: subject.critical_voters(),
+        leader: leader.cloned(),
+        term: status.term,
+        failure_tolerance: view.failure_tolerance.map(tolerance),
+        committed: status.committed,
+        load: Load::of(group, previous.and_then(|previous| previous.metrics.as_ref())),
+        app_versions: UpgradeState::of([group], leader.is_some()),
+        protocol_versions: ProtocolState::of([group], leader.is_some()),
+        members,
+        transfers: group.nodes.values().flat_map(|node| node.transfers.clone()).collect(),
+        metrics: group.metrics.get(&status.id).map(|metrics| (status.id.clone(), metrics.clone())),
+        ..unreported_group(status.group.clone(), status.conf.clone())
+    };
+    set_problems(&mut health, problems);
+    health.summary = health.summarize(view);
+    health
+}
+
+/// Returns what is known of a group of which no node has responded.
+pub fn unreported_group(group: GroupId, conf: Configuration) -> GroupHealth {
+    GroupHealth {
+        label: group.to_string(),
+        group,
+        verdict: Verdict::Unavailable,
+        summary: "No member responds.".to_owned(),
+        leader: None,
+        term: Term::default(),
+        conf,
+        failure_tolerance: None,
+        critical_voters: Vec::new(),
+        committed: LogIndex::ZERO,
+        load: Load::default(),
+        app_versions: None,
+        protocol_versions: None,
+        problems: Vec::new(),
+        members: Vec::new(),
+        transfers: Vec::new(),
+        metrics: None,
+    }
+}
+
+/// Replaces the problems of a group, and the verdict that follows from them.
+pub fn set_problems(health: &mut GroupHealth, mut problems: Vec<Finding>) {
+    for problem in &mut problems {
+        problem.group = Some(health.group.clone());
+    }
+    health.verdict = problems.iter().map(|problem| problem.severity).max().unwrap_or_default();
+    health.problems = problems;
 }
 
 impl GroupHealth {
-    pub fn new(inventory: &Inventory, group: &Group) -> Self {
-        let subject = Subject::new(inventory, group);
-        let Subject { view, leader, .. } = subject;
-        let status = &view.status;
-
-        let mut problems = subject.consistency_problems();
-        // Operators destroy removed members, so the configuration must be beyond doubt.
-        let is_conf_certain = status.is_leader() && problems.is_empty();
-        problems.extend(subject.outage());
-        problems.extend(subject.odd_one_out());
-        problems.extend(subject.app_problem());
-        problems.extend(subject.database_problem());
-        let mut members = Vec::new();
-        for peer in status.members() {
-            let problem = subject.member_problem(peer);
-            members.push(subject.member(peer, subject.membership(peer), problem.as_ref()));
-            // If the whole group has halted, that is stated once.
-            let is_stated = |own: &Problem| {
-                problems.iter().any(|stated| stated.process.is_none() && stated.kind == own.kind)
-            };
-            let problem = problem.filter(|problem| !is_stated(problem));
-            problems.extend(problem);
-        }
-        // The leader learns of a failure only after a delay.
-        let is_healthy = |voter: &PeerId| {
-            members.iter().any(|member| member.peer == *voter && !member.unhealthy)
-        };
-        let spare = spare_voters(&status.conf, is_healthy);
-        // It also learns of a recovery only with the next heartbeat.
-        let have_all_recovered = problems.is_empty() && status.old_conf.is_empty();
-        let tolerance = |reported| if have_all_recovered { spare } else { spare.min(reported) };
-
-        for (peer, node) in &group.nodes {
-            if status.members().all(|member| member != peer) {
-                let kind = if is_conf_certain && is_removed(node, view) {
-                    Membership::Removed
-                } else {
-                    subject.membership(peer)
-                };
-                let problem = join_problem(node);
-                members.push(subject.member(peer, kind, problem.as_ref()));
-                problems.extend(problem);
-            }
-        }
-
-        let metrics = group.metrics.get(&status.id);
-        let mut health = Self {
-            group: status.group.clone(),
-            verdict: problems.iter().map(|problem| problem.severity).max().unwrap_or_default(),
-            critical_voters: subject.critical_voters(),
-            summary: String::new(),
-            leader: leader.cloned(),
-            term: status.term,
-            conf: status.conf.clone(),
-            failure_tolerance: view.failure_tolerance.map(tolerance),
-            committed: status.committed,
-            load: Load::default(),
-            app_versions: UpgradeState::of([group], leader.is_some()),
-            protocol_versions: ProtocolState::of([group], leader.is_some()),
-            problems,
-            members,
-            transfers: group.nodes.values().flat_map(|node| node.transfers.clone()).collect(),
-            metrics: metrics.map(|metrics| (status.id.clone(), metrics.clone())),
-        };
-        health.summary = health.summarize(view);
-        health
-    }
-
-    pub fn transfer_table(groups: &[Self]) -> TransferTable<'_> {
-        let groups = groups.iter().filter(|health| !health.transfers.is_empty());
-        TransferTable::new(
-            groups.map(|health| (&health.group, health.group.to_string(), &*health.transfers)),
-        )
-    }
-
-    /// Returns the causes of all problems in one line.
+    /// Lists the kinds of all problems in one line, as in `no leader; c:1 down`.
     pub fn causes(&self) -> String {
-        self.problems.iter().map(|problem| &*problem.cause).collect::<Vec<_>>().join("; ")
-    }
-
-    /// Sets the load since the assessment `previous`, which was made `elapsed` ago.
-    pub(super) fn set_load(&mut self, previous: Option<&Self>, elapsed: Duration) {
-        // A node reports the commit index 0 after a restart, until it has a leader.
-        let baseline =
-            previous.filter(|previous| previous.leader.is_some() && previous.committed.0 > 0);
-        let commits =
-            baseline.map(|baseline| self.committed.0.saturating_sub(baseline.committed.0));
-        self.load.commits_per_s = commits.map(|commits| commits as f64 / elapsed.as_secs_f64());
-
-        let Some((node, metrics)) = &self.metrics else { return };
-        let earlier = previous.and_then(|previous| previous.metrics.as_ref());
-        // Histograms are comparable only on the same node, and without a restart in between.
-        let earlier =
-            earlier.filter(|(id, earlier)| id == node && earlier.uptime_ms < metrics.uptime_ms);
-        let p99 = |histogram: fn(&NodeMetrics) -> &HistogramSnapshot| match earlier {
-            Some((_, earlier)) => p99_us(&histogram(metrics).since(histogram(earlier))),
-            None => p99_us(histogram(metrics)),
+        let describe = |problem: &Finding| {
+            let process = problem.process.as_ref().map(|process| format!("{process} "));
+            process.unwrap_or_default() + &problem.kind.name().replace('_', " ")
         };
-        self.load.proposal_p99_us = p99(|metrics| &metrics.proposals.total);
-        self.load.fsync_p99_us = p99(|metrics| &metrics.log.fsync);
-        self.load.queued = Some(metrics.proposals.queued);
+        self.problems.iter().map(describe).collect::<Vec<_>>().join("; ")
     }
 
     fn summarize(&self, view: &NodeReport) -> String {
@@ -261,9 +259,8 @@ impl GroupHealth {
         };
 
         let others = self.members.iter().filter(|member| member.kind == Membership::OtherGroup);
-        let others: Vec<String> = others.map(|member| member.peer.to_string()).collect();
+        let others = list(others.map(|member| &member.peer));
         if !others.is_empty() {
-            let others = others.join(", ");
             return format!(
                 "{leader}. SPLIT BRAIN: a second group with this name includes {others}."
             );
@@ -283,14 +280,38 @@ impl GroupHealth {
 }
 
 impl Subject<'_> {
-    /// Returns the warnings of `node`. Every member reports a failed migration, so only those of
-    /// one node include the failures that they share.
-    fn warnings_of(&self, node: &NodeReport) -> Vec<String> {
-        let mut warnings = node.warnings.clone();
-        if node.status.id != self.view.status.id {
-            warnings.retain(|warning| !self.view.app_failures.contains(warning));
+    /// Assesses the voters and the learners, and adds their problems to those of the group.
+    fn assess_members(&self, problems: &mut Vec<Finding>) -> Vec<MemberHealth> {
+        let mut members = Vec::new();
+        for peer in self.view.status.members() {
+            let problem = self.member_problem(peer);
+            members.push(self.member(peer, self.membership(peer), problem.as_ref()));
+            // If the whole group has halted, that is stated once.
+            let is_stated = |own: &Finding| {
+                problems.iter().any(|stated| stated.process.is_none() && stated.kind == own.kind)
+            };
+            let problem = problem.filter(|problem| !is_stated(problem));
+            problems.extend(problem);
         }
-        warnings
+        members
+    }
+
+    /// Like [`Self::assess_members`], for the nodes outside the configuration.
+    fn assess_other_nodes(
+        &self,
+        is_conf_certain: bool,
+        problems: &mut Vec<Finding>,
+    ) -> Vec<MemberHealth> {
+        let is_outside = |peer: &PeerId| self.view.status.members().all(|member| member != peer);
+        let mut nodes = Vec::new();
+        for (peer, node) in self.group.nodes.iter().filter(|(peer, _)| is_outside(peer)) {
+            let is_removed = is_conf_certain && is_removed(node, self.view);
+            let kind = if is_removed { Membership::Removed } else { self.membership(peer) };
+            let problem = join_problem(node);
+            nodes.push(self.member(peer, kind, problem.as_ref()));
+            problems.extend(problem);
+        }
+        nodes
     }
 
     fn membership(&self, peer: &PeerId) -> Membership {
@@ -307,7 +328,7 @@ impl Subject<'_> {
         }
     }
 
-    fn member(&self, peer: &PeerId, kind: Membership, problem: Option<&Problem>) -> MemberHealth {
+    fn member(&self, peer: &PeerId, kind: Membership, problem: Option<&Finding>) -> MemberHealth {
         let report = self.group.nodes.get(peer);
         let metrics = self.group.metrics.get(peer);
         let listing = self.inventory.processes.get(peer.endpoint());
@@ -318,39 +339,6 @@ impl Subject<'_> {
             None if listing.is_none_or(Listing::is_reachable) => MemberRole::Unknown,
             None => MemberRole::Unreachable,
         };
-
-        let mut warnings = report.map(|report| self.warnings_of(report)).unwrap_or_default();
-        let reason = match (listing.and_then(Listing::error), problem) {
-            (Some(error), _) => Some(error.message()),
-            (None, Some(Problem { cause, detail, .. })) if detail.is_empty() => Some(&cause[..]),
-            (None, Some(problem)) => Some(&problem.detail[..]),
-            // A node outside the group states whether it was removed or waits to be added.
-            (None, None) => report
-                .and_then(|report| report.failed_checks.get(&Check::Member))
-                .map(String::as_str),
-        };
-        // A warning may already quote the reason, for example to explain a missing leader.
-        if let Some(reason) = reason
-            && !warnings.iter().any(|warning| warning.ends_with(reason))
-        {
-            warnings.push(reason.to_owned());
-        }
-        // Members with seeds make all other changes by themselves.
-        let is_lost_voter = kind == Membership::Voter && role == MemberRole::Unreachable;
-        if is_lost_voter && self.view.status.is_leader() && !self.view.seeds.is_empty() {
-            warnings.push(format!(
-                "it stays a voter until its data returns, at any address. If the data is lost, \
-                 start a new member, and run `jraft-admin -g {} remove {peer}`",
-                self.view.status.group
-            ));
-        }
-        if kind == Membership::OtherGroup {
-            warnings
-                .push(format!("it may have writes that this group lacks; {SPLIT_BRAIN_ADVICE}"));
-        }
-        // A wrong clock does not make the member unhealthy.
-        warnings.extend(report.and_then(NodeReport::clock_warning));
-        warnings.extend(self.inventory.access_warnings(peer.endpoint()));
 
         let status = report.filter(|report| !report.is_sofajraft()).map(|report| &report.status);
         MemberHealth {
@@ -369,7 +357,6 @@ impl Subject<'_> {
             version: report.map(|report| report.version.clone()),
             app_version: report.map(|report| report.app_version).filter(|version| *version > 0),
             database_engine: report.and_then(|report| report.database_engine.clone()),
-            warnings,
         }
     }
 }
@@ -392,12 +379,10 @@ impl MemberHealth {
 }
 
 /// Returns the problem of a node outside the group, if it is trying to join.
-fn join_problem(node: &NodeReport) -> Option<Problem> {
-    let reason = node.failed_checks.get(&Check::Member).map_or("", String::as_str);
-    let address = node.status.id.endpoint();
+fn join_problem(node: &NodeReport) -> Option<Finding> {
     let is_joining = !node.seeds.is_empty() && !node.removed && !node.status.is_leader();
-    is_joining
-        .then(|| Problem::of_process(ProblemKind::NotReady, address, "has not joined", reason))
+    let finding = Finding::of_process(ProblemKind::NotReady, node.status.id.endpoint());
+    is_joining.then(|| finding.details(node.failed_checks.get(&Check::Member)))
 }
 
 /// A node that is being added is not a member either, but it has no log or follows the leader.
@@ -416,8 +401,4 @@ pub(super) fn describe_tolerance(failures: Option<u64>) -> String {
         Some(failures @ 2..) => format!("; tolerates {failures} failures"),
         _ => String::new(),
     }
-}
-
-fn p99_us(histogram: &HistogramSnapshot) -> Option<u64> {
-    histogram.quantile(0.99).map(|p99| u64::try_from(p99.as_micros()).unwrap_or(u64::MAX))
 }

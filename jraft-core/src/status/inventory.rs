@@ -5,8 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jraft_consensus::{NodeMetrics, NodeReport};
-use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
+use jraft_spi::{Endpoint, GroupId, PeerId, ProblemKind, RaftError, Status};
 
+use super::format::{count_of, list};
+use super::problem::{Finding, Verdict};
 use super::process::ProcessReport;
 
 /// The `version` of the reports that are derived from the responses of SOFAJRaft nodes. They hold
@@ -20,11 +22,23 @@ pub(crate) const SPLIT_BRAIN_ADVICE: &str = "see docs/tasks/group/split-brain.md
 pub struct Inventory {
     /// The group to which the inventory is limited.
     pub selected: Option<GroupId>,
+    /// The processes that the operator has named.
+    pub seeds: Vec<Endpoint>,
     /// Each process that was queried.
     pub processes: BTreeMap<Endpoint, Listing>,
     /// The report of each process that has listed its nodes.
     pub process_reports: BTreeMap<Endpoint, ProcessReport>,
     pub groups: BTreeMap<GroupId, Group>,
+}
+
+/// A process that may run groups which an inventory lacks.
+#[derive(Debug)]
+pub struct Gap<'a> {
+    pub process: &'a Endpoint,
+    pub description: String,
+    /// Whether another attempt could list those groups. None can list those of SOFAJRaft, and those
+    /// with the option `disable_cli`.
+    pub has_failed: bool,
 }
 
 /// The result of asking a process for its nodes.
@@ -53,6 +67,17 @@ impl Listing {
         let Some(error) = self.error() else { return true };
         !error.is(RaftError::EHOSTDOWN) && !error.is(RaftError::ETIMEDOUT)
     }
+
+    /// Returns why `process` has not listed a node, unless it cannot list any.
+    pub fn explain_absence(&self, process: &Endpoint) -> Option<Finding> {
+        let kind = match self {
+            Self::Unsupported(_) => return None,
+            Self::Failed(error) if error.is(RaftError::EACCES) => ProblemKind::AccessDenied,
+            Self::Failed(error) if !error.is(RaftError::ENOENT) => ProblemKind::Down,
+            Self::Failed(_) | Self::Listed { .. } => ProblemKind::NotRunning,
+        };
+        Some(Finding::of_process(kind, process).details(self.error().map(Status::message)))
+    }
 }
 
 impl Inventory {
@@ -60,32 +85,68 @@ impl Inventory {
         Self { selected, ..Self::default() }
     }
 
-    /// Returns what an operator should know about the TLS of `process`.
-    pub fn access_warnings(&self, process: &Endpoint) -> impl Iterator<Item = String> {
-        let report = self.process_reports.get(process).cloned().unwrap_or_default();
-        let openness = report.openness.map(|openness| openness.description().to_owned());
-        let rotation = (report.secret_ids.len() > 1).then(|| {
-            let ids = report.secret_ids.join(", then ");
-            format!("has not completed the rotation of the secret: it trusts {ids}")
-        });
-        let conflict = self.secret_conflict(process);
-        [openness, report.certificate_warning(), conflict.or(rotation)].into_iter().flatten()
+    /// Finds each process that would refuse a new connection of another one, because a step of a
+    /// rotation was skipped. Their open connections hide that until one of them restarts.
+    pub(super) fn secret_conflicts(&self) -> impl Iterator<Item = Finding> {
+        self.process_reports.iter().filter_map(|(process, report)| {
+            let trusted = &report.secret_ids;
+            let is_unknown = |id| !trusted.is_empty() && !trusted.contains(id);
+            let mut reports = self.process_reports.iter();
+            let (other, _) =
+                reports.find(|(_, report)| report.secret_ids.first().is_some_and(is_unknown))?;
+            let detail = format!("it lacks the secret with which {other} signs");
+            Some(Finding::of_process(ProblemKind::SecretConflict, process).detail(detail))
+        })
     }
 
-    /// Describes each process that would refuse a new connection of another one, because a step of
-    /// a rotation was skipped. Their open connections hide that until one of them restarts.
-    pub fn secret_conflicts(&self) -> impl Iterator<Item = String> {
-        let describe = |process| Some(format!("{process} {}", self.secret_conflict(process)?));
-        self.process_reports.keys().filter_map(describe)
+    /// Finds why each process has listed no group.
+    pub(super) fn reasons_for_no_groups(&self) -> impl Iterator<Item = Finding> {
+        self.processes.iter().filter_map(|(process, listing)| {
+            let mut finding = listing.explain_absence(process)?;
+            finding.severity = Verdict::Unavailable;
+            finding.group.clone_from(&self.selected);
+            Some(finding)
+        })
     }
 
-    fn secret_conflict(&self, process: &Endpoint) -> Option<String> {
-        let trusted = &self.process_reports.get(process)?.secret_ids;
-        let is_unknown = |id| !trusted.is_empty() && !trusted.contains(id);
-        let mut reports = self.process_reports.iter();
-        let (other, _) =
-            reports.find(|(_, report)| report.secret_ids.first().is_some_and(is_unknown))?;
-        Some(format!("lacks the secret with which {other} signs: give both the same file"))
+    /// Returns the processes that may run groups which the inventory lacks.
+    pub fn gaps(&self) -> impl Iterator<Item = Gap<'_>> {
+        let processes = self.processes.iter().filter(|_| self.selected.is_none());
+        processes.filter_map(|(process, listing)| {
+            let description = match listing {
+                Listing::Listed { hidden: 0 } => return None,
+                Listing::Listed { hidden } => {
+                    let groups = count_of(*hidden, "group");
+                    format!("{groups} with the option `disable_cli` on {process}")
+                }
+                Listing::Unsupported(error) | Listing::Failed(error) => {
+                    self.describe_unlisted(process, listing, error)?
+                }
+            };
+            Some(Gap { process, description, has_failed: matches!(listing, Listing::Failed(_)) })
+        })
+    }
+
+    /// Returns `None` for a process that only the outdated configuration of a removed member names.
+    fn describe_unlisted(
+        &self,
+        process: &Endpoint,
+        listing: &Listing,
+        error: &Status,
+    ) -> Option<String> {
+        let is_member = self.has_member_at(process);
+        if !is_member && !self.seeds.iter().any(|seed| seed.is_same_address(process)) {
+            return None;
+        }
+        let error = error.message();
+        Some(match listing {
+            Listing::Failed(_) if !is_member => format!(
+                "any group that only {process} hosts ({error}); if it was replaced, remove it from \
+                 PEERS"
+            ),
+            Listing::Failed(_) if self.groups.len() == 1 => format!("{process} ({error})"),
+            _ => format!("any group that only {process} hosts ({error})"),
+        })
     }
 
     /// Adds a node, and marks its process as listed.
@@ -104,7 +165,7 @@ impl Inventory {
 
     /// Describes each process that runs, but whose report this build cannot decode. Its groups may
     /// need any other process.
-    pub fn unreadable_processes(&self) -> Vec<String> {
+    pub(super) fn unreadable_processes(&self) -> impl Iterator<Item = String> {
         let describe = |(process, listing): (&Endpoint, &Listing)| {
             let error = listing.error().filter(|error| error.is(RaftError::EINVAL))?;
             Some(format!(
@@ -112,7 +173,7 @@ impl Inventory {
                 error.message()
             ))
         };
-        self.processes.iter().filter_map(describe).collect()
+        self.processes.iter().filter_map(describe)
     }
 
     /// Returns whether `process` is a member of at least one group.
@@ -124,7 +185,7 @@ impl Inventory {
     pub fn not_a_member(&self, process: &Endpoint) -> Status {
         let members = self.groups.values().flat_map(|group| group.view().status.members());
         let members: BTreeSet<String> = members.map(|peer| peer.endpoint().to_string()).collect();
-        let members = members.into_iter().collect::<Vec<_>>().join(", ");
+        let members = list(members);
         let members = if members.is_empty() { "none" } else { &members };
         let message = format!("{process} is not a member of any group; members found: {members}");
         Status::new(RaftError::EINVAL, message)
@@ -186,6 +247,10 @@ impl Group {
         })
     }
 
+    pub(super) fn nodes_at(&self, process: &Endpoint) -> impl Iterator<Item = &NodeReport> + Clone {
+        self.nodes.values().filter(move |node| node.status.id.endpoint() == process)
+    }
+
     /// Returns the member at `process`. If several groups have this name, a member of any of them
     /// counts, so that an operation fails for the group instead of skipping it.
     pub fn member_at(&self, process: &Endpoint) -> Option<&PeerId> {
@@ -222,6 +287,19 @@ impl Group {
                 && !are_in_different_groups(leader, member)
         })
     }
+}
+
+/// Returns the process of each member with its `version`, or with `None` if it has not responded.
+pub(super) fn member_versions<'a>(
+    groups: impl IntoIterator<Item = &'a Group>,
+    version: fn(&NodeReport) -> u32,
+) -> Vec<(&'a Endpoint, Option<u32>)> {
+    let mut versions = Vec::new();
+    for group in groups {
+        let members = group.view().status.members();
+        versions.extend(members.map(|peer| (peer.endpoint(), group.nodes.get(peer).map(version))));
+    }
+    versions
 }
 
 /// Returns whether `node` has its data, and follows `leader` in the leader's term.

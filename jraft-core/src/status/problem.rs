@@ -1,9 +1,17 @@
-//! The terms in which a group, a set of groups and a sharded cluster report their health.
+//! Merges the findings that have one cause into a problem, and describes it to an operator.
 
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use jraft_spi::Endpoint;
+use jraft_spi::advice::Advice;
+use jraft_spi::{Endpoint, GroupId, ProblemKind};
 use serde::Serialize;
+
+use super::format::list;
+
+/// The number of details that a problem lists: one for each member of a large group.
+const MAX_DETAILS: usize = 5;
 
 /// The health of a group or of a cluster. A worse verdict compares as greater.
 ///
@@ -25,7 +33,7 @@ pub enum Verdict {
 impl Verdict {
     /// Returns the name that JSON and metrics use, such as `at_risk`.
     pub fn name(self) -> String {
-        SerializedName(self).to_string()
+        fmt::from_fn(|f| self.serialize(f)).to_string()
     }
 }
 
@@ -40,113 +48,218 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// The cause of a problem. Unlike the text of a problem, this is meant for programs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum ProblemKind {
-    /// Two groups with one name accept writes independently.
-    SplitBrain,
-    /// The members of a group have different states.
-    Diverged,
-    /// A cluster or a shard has not been created or restored completely.
-    NotCreated,
-    /// No copy of a shard has survived.
-    Missing,
-    /// The machines of a cluster are moving to other addresses.
-    AddressChange,
-    /// A group has no leader.
-    NoLeader,
-    /// A group has a leader, but does not complete writes.
-    NoProgress,
-    /// A state machine has halted at an entry that it cannot apply.
-    Halted,
-    /// A migration or a callback has failed, or is too slow.
-    AppFailure,
-    /// A database serves, but has a stale index or another problem.
-    Database,
-    /// A process does not respond.
-    Down,
-    /// A process responds to the observer, but another one cannot reach it.
-    BrokenLink,
-    /// A process often does not get to run.
-    Slow,
-    /// A disk write does not complete.
-    DiskStalled,
-    /// A disk is full, or rejects writes for another reason.
-    DiskUnwritable,
-    /// A disk has less free space than the option `min_free_disk_bytes`.
-    LowOnSpace,
-    /// A replica of a shard keeps failing to start, to move or to be deleted.
-    Blocked,
-    /// A process does not run one of its groups.
-    NotRunning,
-    /// A member has lost its data, or has discarded it for a newer copy, and is not repaired yet.
-    NoData,
-    /// A member lags, or fails another check.
-    NotReady,
-    /// A shard has fewer replicas than the cluster's setting.
-    TooFewReplicas,
-    /// A shard needs another replica, and no machine has the disk space for it.
-    NoRoom,
-    /// A shard would lose its quorum with one zone.
-    QuorumInZone,
-    /// A TLS certificate expires within six hours, and within an eighth of its lifetime.
-    CertificateExpires,
-}
-
-impl ProblemKind {
-    /// Returns the name that JSON and metrics use, such as `no_leader`.
-    pub fn name(self) -> String {
-        SerializedName(self).to_string()
-    }
-}
-
-/// Displays the name under which a unit variant is serialized.
-struct SerializedName<T>(T);
-
-impl<T: Serialize> fmt::Display for SerializedName<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.serialize(f)
-    }
-}
-
-/// A problem of a group, or of one of its members.
+/// What is wrong with one process, one group, or one member.
 #[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Finding {
+    /// The cause, for programs.
+    pub kind: ProblemKind,
+    /// The verdict that this finding causes on its own.
+    pub severity: Verdict,
+    /// The process that has it, unless the whole group has it.
+    pub process: Option<Endpoint>,
+    /// The group that has it, unless the whole process has it.
+    pub group: Option<GroupId>,
+    /// The error messages or measurements, if there are any.
+    pub details: Vec<String>,
+}
+
+impl Finding {
+    /// Creates a finding without a process, a group and details.
+    pub const fn new(kind: ProblemKind, severity: Verdict) -> Self {
+        Self { kind, severity, process: None, group: None, details: Vec::new() }
+    }
+
+    /// Creates a finding that puts the groups of `process` [at risk](Verdict::AtRisk).
+    pub fn of_process(kind: ProblemKind, process: &Endpoint) -> Self {
+        Self { process: Some(process.clone()), ..Self::new(kind, Verdict::AtRisk) }
+    }
+
+    /// Adds an error message or a measurement.
+    #[must_use]
+    pub fn detail(self, detail: impl ToString) -> Self {
+        self.details([detail])
+    }
+
+    /// Adds several error messages or measurements.
+    #[must_use]
+    pub fn details(mut self, details: impl IntoIterator<Item = impl ToString>) -> Self {
+        self.details.extend(details.into_iter().map(|detail| detail.to_string()));
+        self
+    }
+}
+
+/// One cause of a verdict, with all processes and groups that have it.
+///
+/// `Display` prints the summary and the details. The texts may change in any release.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
 pub struct Problem {
     /// The cause, for programs.
     pub kind: ProblemKind,
     /// The verdict that this problem causes on its own.
     pub severity: Verdict,
-    /// The process that has the problem, unless the whole group has it.
-    pub process: Option<Endpoint>,
-    /// A description that is the same for all groups with this problem.
-    pub cause: String,
-    /// The particulars for this group. May be empty.
-    pub detail: String,
+    /// The processes that have it. Empty if whole groups have it.
+    pub processes: Vec<Endpoint>,
+    /// The groups that have it. Empty if whole processes have it.
+    pub groups: Vec<GroupId>,
+    /// One clause that names the cause and what it affects.
+    pub summary: String,
+    /// Up to five different error messages or measurements.
+    pub details: Vec<String>,
+    /// What the operator should do, in whole sentences.
+    pub advice: &'static str,
+    /// The page of the manual that has the procedure, as a path in the repository.
+    pub page: &'static str,
 }
 
-impl Problem {
-    pub(super) fn of_group(
-        kind: ProblemKind,
-        severity: Verdict,
-        cause: &str,
-        detail: &str,
-    ) -> Self {
-        Self { kind, severity, process: None, cause: cause.into(), detail: detail.into() }
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.summary)?;
+        if !self.details.is_empty() {
+            write!(f, ": {}", self.details.join("; "))?;
+        }
+        Ok(())
+    }
+}
+
+/// How a deployment calls its groups, and which advice applies to it.
+#[derive(Clone, Copy)]
+#[expect(missing_debug_implementations, reason = "it has a closure")]
+pub struct Wording<'a> {
+    /// Labels some groups, as in `shards 0-3`.
+    pub label: &'a dyn Fn(&[GroupId]) -> String,
+    /// Whether a sharded cluster manages the members.
+    pub is_cluster: bool,
+}
+
+impl Wording<'_> {
+    /// Returns one problem for each cause, the most severe first.
+    pub(super) fn merge(self, findings: &[Finding]) -> Vec<Problem> {
+        let mut by_cause = BTreeMap::<_, Vec<_>>::new();
+        for finding in findings {
+            by_cause.entry((finding.kind, finding.process.is_some())).or_default().push(finding);
+        }
+
+        let lacks_leader = findings.iter().any(|finding| finding.kind == ProblemKind::NoLeader);
+        let mut problems = Vec::new();
+        for ((kind, _), findings) in by_cause {
+            let processes = sorted_once(findings.iter().filter_map(|it| it.process.clone()));
+            let groups = sorted_once(findings.iter().filter_map(|it| it.group.clone()));
+            let row = Advice::of(kind);
+            let advice = (row.without_leader.filter(|_| lacks_leader))
+                .or(row.in_cluster.filter(|_| self.is_cluster));
+            problems.push(Problem {
+                kind,
+                severity: findings.iter().map(|it| it.severity).max().unwrap_or_default(),
+                summary: self.summarize(kind, &processes, &groups),
+                details: self.details(&findings),
+                advice: advice.unwrap_or(row.action),
+                page: row.page,
+                processes,
+                groups,
+            });
+        }
+        problems.sort_by_key(|problem| Reverse(problem.severity));
+        problems
     }
 
-    /// `predicate` completes a sentence that starts with the address.
-    pub(super) fn of_process(
-        kind: ProblemKind,
-        process: &Endpoint,
-        predicate: &str,
-        detail: &str,
-    ) -> Self {
-        let cause = format!("{process} {predicate}");
-        Self {
-            process: Some(process.clone()),
-            ..Self::of_group(kind, Verdict::AtRisk, &cause, detail)
+    /// Returns the details of the first group of each process, because the others mostly differ in
+    /// numbers. A detail that only some of the processes or groups have starts with their names.
+    fn details(self, findings: &[&Finding]) -> Vec<String> {
+        let mut first_groups = BTreeMap::new();
+        let mut lines: Vec<(&String, BTreeSet<String>)> = Vec::new();
+        let mut all_sources = BTreeSet::new();
+        for Finding { process, group, details, .. } in findings {
+            let source = match process {
+                Some(process) => process.to_string(),
+                None => (self.label)(group.as_slice()),
+            };
+            all_sources.insert(source.clone());
+            if details.is_empty() || first_groups.entry(source.clone()).or_insert(group) != &group {
+                continue;
+            }
+            for detail in details {
+                match lines.iter().position(|(listed, _)| *listed == detail) {
+                    Some(position) => drop(lines[position].1.insert(source.clone())),
+                    None if lines.len() < MAX_DETAILS => {
+                        lines.push((detail, [source.clone()].into()))
+                    }
+                    None => {}
+                }
+            }
+        }
+        let describe = |(detail, sources): (&String, BTreeSet<String>)| {
+            if sources == all_sources {
+                detail.clone()
+            } else {
+                format!("{}: {detail}", list(sources))
+            }
+        };
+        lines.into_iter().map(describe).collect()
+    }
+
+    fn summarize(self, kind: ProblemKind, processes: &[Endpoint], groups: &[GroupId]) -> String {
+        let (is, has) = if processes.len() == 1 { ("is", "has") } else { ("are", "have") };
+        let who = list(processes);
+        let groups = (self.label)(groups);
+        match kind {
+            ProblemKind::SplitBrain => format!("two independent leaders in {groups}"),
+            ProblemKind::Diverged => format!("the replicas of {groups} have diverged"),
+            ProblemKind::NotCreated if groups.is_empty() => {
+                "no machine that responds has a cluster".into()
+            }
+            ProblemKind::NotCreated => format!("the creation of {groups} is incomplete"),
+            ProblemKind::Missing => format!("no data in {groups}"),
+            ProblemKind::AddressChange => "the address change is incomplete".into(),
+            ProblemKind::NoLeader => format!("no leader in {groups}"),
+            ProblemKind::NoProgress => format!("writes do not complete in {groups}"),
+            ProblemKind::Halted if who.is_empty() => {
+                format!("the application has halted in {groups}")
+            }
+            ProblemKind::Halted => format!("{who} {has} halted in {groups}"),
+            ProblemKind::MigrationFailed => format!("a migration has failed in {groups}"),
+            ProblemKind::AppFailure => {
+                format!("a call of the application has failed or is stuck in {groups}")
+            }
+            ProblemKind::Overloaded => format!("more commands arrive than {groups} can handle"),
+            ProblemKind::SaveStalled => format!("{who} cannot finish a snapshot of {groups}"),
+            ProblemKind::Database => format!("a database of {groups} needs attention on {who}"),
+            ProblemKind::Down => format!("{who} {is} down"),
+            ProblemKind::AccessDenied => format!("{who} {is} up, but the credentials do not match"),
+            ProblemKind::Failed => format!("{who} {has} failed in {groups}"),
+            ProblemKind::BrokenLink => format!("{who} {has} a broken network link"),
+            ProblemKind::Slow => format!("{who} {is} slow"),
+            ProblemKind::DiskStalled => format!("{who} {has} a stalled disk"),
+            ProblemKind::DiskUnwritable => format!("{who} cannot write to disk"),
+            ProblemKind::LowOnSpace => format!("{who} {is} low on disk space"),
+            ProblemKind::Blocked => format!("{who} {is} blocked in {groups}"),
+            ProblemKind::NotRunning if groups.is_empty() => format!("{who} {has} started no group"),
+            ProblemKind::NotRunning => format!("{who} {has} not started {groups}"),
+            ProblemKind::NoData => format!("{who} {has} no complete copy of {groups}"),
+            ProblemKind::NotReady => format!("{who} {is} not ready in {groups}"),
+            ProblemKind::NoRoom => format!("no machine has room for another replica of {groups}"),
+            ProblemKind::TooFewReplicas => format!("too few replicas of {groups}"),
+            ProblemKind::QuorumInZone => format!("the loss of one zone would stop {groups}"),
+            ProblemKind::CertificateExpires => {
+                format!("{who} {has} a certificate that must be renewed")
+            }
+            ProblemKind::SecretConflict => format!("{who} {has} missed a new secret"),
+            _ => format!("{who} {has} a problem in {groups}"),
         }
     }
+}
+
+/// Labels groups that have no other name than their ID.
+pub(super) fn label_by_name(groups: &[GroupId]) -> String {
+    match groups {
+        [] => String::new(),
+        [only] => format!("group {only}"),
+        [_, _] | [_, _, _] => format!("groups {}", list(groups)),
+        [first, ..] => format!("{} groups, such as {first}", groups.len()),
+    }
+}
+
+fn sorted_once<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
+    items.collect::<BTreeSet<_>>().into_iter().collect()
 }

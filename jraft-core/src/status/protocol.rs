@@ -7,7 +7,8 @@ use jraft_consensus::NodeReport;
 use jraft_spi::Endpoint;
 use serde::Serialize;
 
-use super::inventory::Group;
+use super::format::list;
+use super::inventory::{Group, member_versions};
 
 /// How far an upgrade of jraft itself has come. `Display` prints this in one line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -45,12 +46,7 @@ impl ProtocolState {
         groups: impl IntoIterator<Item = &'a Group> + Clone,
         has_leaders: bool,
     ) -> Option<Self> {
-        let mut processes = Vec::new();
-        for group in groups.clone() {
-            let version_of = |member| group.nodes.get(member).map(|node| node.protocol_version);
-            let members = group.view().status.members();
-            processes.extend(members.map(|member| (member.endpoint(), version_of(member))));
-        }
+        let processes = member_versions(groups.clone(), |node| node.protocol_version);
         let replicas = groups.into_iter().flat_map(|group| group.nodes.values());
         protocol_state(replicas, &processes).filter(|_| has_leaders)
     }
@@ -66,7 +62,7 @@ impl fmt::Display for ProtocolState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { active, newest, behind } = self;
         write!(f, "Protocol version {active} of jraft is active.")?;
-        let behind = behind.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        let behind = list(behind);
         match self.is_relevant() {
             true if active < newest => write!(
                 f,

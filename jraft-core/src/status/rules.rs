@@ -4,10 +4,10 @@
 //! for its failure tolerance (`jraft_consensus::health::readiness`).
 
 use jraft_consensus::{Check, NodeReport};
-use jraft_spi::{PeerId, RaftError};
+use jraft_spi::{PeerId, ProblemKind};
 
-use super::inventory::{Group, Inventory, Listing, NodeReportExt, SPLIT_BRAIN_ADVICE};
-use super::problem::{Problem, ProblemKind, Verdict};
+use super::inventory::{Group, Inventory, Listing, NodeReportExt};
+use super::problem::{Finding, Verdict};
 
 /// A group, with what all parts of its assessment need.
 pub(super) struct Subject<'a> {
@@ -25,21 +25,19 @@ impl<'a> Subject<'a> {
     }
 
     /// Returns the reasons why the group may return wrong results.
-    pub(super) fn consistency_problems(&self) -> Vec<Problem> {
-        let mut problems = Vec::new();
-        let mut add = |kind, cause, detail: &str| {
-            problems.push(Problem::of_group(kind, Verdict::Inconsistent, cause, detail));
+    pub(super) fn consistency_problems(&self) -> Vec<Finding> {
+        let inconsistent = |kind| Finding::new(kind, Verdict::Inconsistent);
+        let split_brain = match self.group.check_same_group() {
+            Err(error) => Some(error.message().to_owned()),
+            Ok(()) => {
+                let other = self.other_sofajraft_leader();
+                other.map(|other| format!("{other} considers itself the leader too"))
+            }
         };
-        if let Err(error) = self.group.check_same_group() {
-            add(ProblemKind::SplitBrain, "split brain", error.message());
-        } else if let Some(other) = self.other_sofajraft_leader() {
-            let detail = format!("{other} considers itself the leader too; {SPLIT_BRAIN_ADVICE}");
-            add(ProblemKind::SplitBrain, "two leaders", &detail);
-        }
-        if let Some(divergence) = &self.view.state_divergence {
-            add(ProblemKind::Diverged, "the states have diverged", divergence);
-        }
-        problems
+        let split_brain = split_brain.map(|it| inconsistent(ProblemKind::SplitBrain).detail(it));
+        let divergences = self.view.faults_of(ProblemKind::Diverged);
+        let divergences = divergences.map(|fault| inconsistent(fault.kind).detail(fault));
+        split_brain.into_iter().chain(divergences).collect()
     }
 
     /// Returns a second leader, if no term shows which of the two is outdated.
@@ -53,27 +51,25 @@ impl<'a> Subject<'a> {
     }
 
     /// Returns why the group does not complete writes, if it does not.
-    pub(super) fn outage(&self) -> Option<Problem> {
-        let problem = |kind, cause, detail: &str| {
-            Some(Problem::of_group(kind, Verdict::Unavailable, cause, detail))
-        };
+    pub(super) fn outage(&self) -> Option<Finding> {
+        let unavailable = |kind| Finding::new(kind, Verdict::Unavailable);
         let view = self.view;
         if let Some(halted) = &view.status.halted
             && (view.status.is_leader() || self.members().all(|node| node.status.halted.is_some()))
         {
-            return problem(ProblemKind::Halted, "halted", halted.reason.message());
+            return Some(unavailable(ProblemKind::Halted).detail(halted.reason.message()));
         }
         if self.leader.is_none() {
-            let reason = view.warnings.first().or_else(|| view.failed_checks.get(&Check::Member));
-            return problem(ProblemKind::NoLeader, "no leader", reason.map_or("", String::as_str));
+            return Some(unavailable(ProblemKind::NoLeader).details(self.reasons_for_no_leader()));
         }
 
+        let shortage = view.faults_of(ProblemKind::LowOnSpace).find(|fault| fault.blocks_commands);
         let reason = if !view.status.is_leader() {
             view.failed_checks.get(&Check::Leader)?.clone()
         } else if let Some(failure) = view.failed_checks.get(&Check::Leader) {
             format!("{}: {failure}", view.status.id)
-        } else if let Some(shortage) = &view.space_shortage {
-            shortage.clone()
+        } else if let Some(shortage) = shortage {
+            shortage.detail.clone()
         } else if view.status.is_quorum(|voter| self.accepts_entries(voter)) {
             let failure =
                 [Check::Disk, Check::Log].iter().find_map(|check| view.failed_checks.get(check))?;
@@ -81,7 +77,17 @@ impl<'a> Subject<'a> {
         } else {
             "too few voters can store new entries".to_owned()
         };
-        problem(ProblemKind::NoProgress, "writes do not complete", &reason)
+        Some(unavailable(ProblemKind::NoProgress).detail(reason))
+    }
+
+    /// Returns the diagnosis of each node. One outside the group has none, but says why it is.
+    fn reasons_for_no_leader(&self) -> impl Iterator<Item = String> {
+        self.group.nodes.iter().filter_map(|(peer, node)| {
+            let diagnosis = node.faults_of(ProblemKind::NoLeader).next().map(|fault| &fault.detail);
+            let is_member = self.view.status.members().any(|member| member == peer);
+            let reason = node.failed_checks.get(&Check::Member).filter(|_| !is_member);
+            Some(format!("{peer}: {}", diagnosis.or(reason)?))
+        })
     }
 
     /// Returns whether `voter` would store the leader's next entry. It may be unreachable from
@@ -95,33 +101,37 @@ impl<'a> Subject<'a> {
             )
     }
 
-    /// Returns the problem that [`NodeReport::app_failures`] describes.
-    pub(super) fn app_problem(&self) -> Option<Problem> {
-        let view = self.view;
-        if view.app_failures.is_empty() {
-            return None;
+    /// Returns the faults that no check reveals.
+    pub(super) fn reported_faults(&self) -> Vec<Finding> {
+        let mut findings = Vec::<Finding>::new();
+        for node in self.members() {
+            let is_view = node.status.id == self.view.status.id;
+            for fault in &node.faults {
+                let is_blocking = node.status.is_leader() && fault.blocks_commands;
+                let severity = if is_blocking { Verdict::Unavailable } else { Verdict::AtRisk };
+                let finding = match fault.kind {
+                    // Every member reports a failed migration.
+                    ProblemKind::MigrationFailed | ProblemKind::AppFailure if is_view => {
+                        Finding::new(fault.kind, severity)
+                    }
+                    ProblemKind::Overloaded if findings.iter().all(|it| it.kind != fault.kind) => {
+                        Finding::new(fault.kind, severity)
+                    }
+                    ProblemKind::SaveStalled | ProblemKind::Database | ProblemKind::Unknown => {
+                        let finding = Finding::of_process(fault.kind, node.status.id.endpoint());
+                        Finding { severity, ..finding }
+                    }
+                    _ => continue,
+                };
+                findings.push(finding.detail(fault));
+            }
         }
-        let blocks_commands = view.status.is_leader() && view.are_commands_blocked;
-        let severity = if blocks_commands { Verdict::Unavailable } else { Verdict::AtRisk };
-        let cause = "the application has failed or is too slow";
-        Some(Problem::of_group(
-            ProblemKind::AppFailure,
-            severity,
-            cause,
-            &view.app_failures.join("; "),
-        ))
-    }
-
-    /// Returns the first of the members' [`NodeReport::database_problems`].
-    pub(super) fn database_problem(&self) -> Option<Problem> {
-        let problem = self.members().find_map(|node| node.database_problems.first())?;
-        let cause = "a database needs attention";
-        Some(Problem::of_group(ProblemKind::Database, Verdict::AtRisk, cause, problem))
+        findings
     }
 
     /// Names the member that differs, if it alone has applied an entry at which several have
     /// halted. Their own messages would suggest that they are at fault.
-    pub(super) fn odd_one_out(&self) -> Option<Problem> {
+    pub(super) fn odd_one_out(&self) -> Option<Finding> {
         let halted_at = |node: &NodeReport| node.status.halted.as_ref().map(|halted| halted.index);
         let index = self.members().filter_map(halted_at).min()?;
         let halted_count = self.members().filter(|node| halted_at(node) == Some(index)).count();
@@ -129,11 +139,10 @@ impl<'a> Subject<'a> {
         let (2.., [odd]) = (halted_count, &applied[..]) else { return None };
         let detail = format!(
             "{} is the odd one out: no other member has applied entry {index}, and {halted_count} \
-             have halted there. See docs/tasks/state-divergence.md",
+             have halted there",
             odd.status.id
         );
-        let cause = "the members disagree on an entry";
-        Some(Problem::of_group(ProblemKind::Diverged, Verdict::AtRisk, cause, &detail))
+        Some(Finding::new(ProblemKind::Diverged, Verdict::AtRisk).detail(detail))
     }
 
     /// Returns the reports of the members that have responded.
@@ -198,7 +207,7 @@ impl<'a> Subject<'a> {
     }
 
     /// Returns the problem of a member that best explains its other ones.
-    pub(super) fn member_problem(&self, member: &PeerId) -> Option<Problem> {
+    pub(super) fn member_problem(&self, member: &PeerId) -> Option<Finding> {
         let address = member.endpoint();
         let Some(node) = self.group.nodes.get(member) else {
             return self.problem_of_unlisted(member);
@@ -211,48 +220,64 @@ impl<'a> Subject<'a> {
             .or_else(|| process.certificate_problem(address))
     }
 
-    /// Returns the leader's assessment of `member`, with the error of its requests as the detail.
-    fn problem_seen_by_leader(&self, member: &PeerId) -> Option<Problem> {
-        let predicate = self.observed_problem(member)?;
-        let error = self.view.peers[member].error.as_deref().unwrap_or_default();
-        Some(Problem::of_process(ProblemKind::NotReady, member.endpoint(), predicate, error))
+    /// Returns the leader's assessment of `member`, and the error of its requests.
+    fn problem_seen_by_leader(&self, member: &PeerId) -> Option<Finding> {
+        let finding = Finding::of_process(ProblemKind::NotReady, member.endpoint());
+        let finding = finding.detail(self.observed_problem(member)?);
+        Some(finding.details(&self.view.peers[member].error))
     }
 
-    fn problem_of_unlisted(&self, member: &PeerId) -> Option<Problem> {
+    fn problem_of_unlisted(&self, member: &PeerId) -> Option<Finding> {
         let address = member.endpoint();
-        let (kind, predicate) = match self.inventory.processes.get(address) {
-            // Only the leader can assess a process that cannot list its groups.
-            Some(Listing::Unsupported(_)) => {
-                return self.problem_seen_by_leader(member);
-            }
-            Some(listing) if !listing.is_reachable() => (ProblemKind::Down, "is unreachable"),
-            Some(Listing::Failed(error)) if !error.is(RaftError::ENOENT) => {
-                (ProblemKind::Down, "does not report its status")
-            }
-            _ => (ProblemKind::NotRunning, "does not run the group"),
-        };
-        Some(Problem::of_process(kind, address, predicate, ""))
+        let listing = self.inventory.processes.get(address);
+        // Only the leader can assess a process that cannot list its groups.
+        (listing.unwrap_or(&Listing::Listed { hidden: 0 }).explain_absence(address))
+            .or_else(|| self.problem_seen_by_leader(member))
     }
 
-    fn problem_of_node(&self, node: &NodeReport) -> Option<Problem> {
+    fn problem_of_node(&self, node: &NodeReport) -> Option<Finding> {
         let member = &node.status.id;
-        let problem = |kind, predicate: &str, detail: &str| {
-            Some(Problem::of_process(kind, member.endpoint(), predicate, detail))
-        };
+        let finding = |kind| Finding::of_process(kind, member.endpoint());
+        if let Some(error) = &node.status.error {
+            return Some(finding(ProblemKind::Failed).detail(error.message()));
+        }
         if !node.may_have_log() && self.view.status.last_log.index.0 > 0 {
             let error = self.view.peers.get(member).and_then(|progress| progress.error.as_ref());
-            let detail =
-                error.map(|error| format!("it has no data, and its repair fails: {error}"));
-            return problem(ProblemKind::NoData, "has no data", &detail.unwrap_or_default());
+            let detail = error.map(|error| format!("its repair fails: {error}"));
+            return Some(finding(ProblemKind::NoData).details(detail));
         }
         if node.is_sofajraft()
             && let Some((own, leader)) = node.status.leader.as_ref().zip(self.leader)
             && own != leader
         {
             let detail = format!("it follows {own}, not {leader}");
-            return problem(ProblemKind::NotReady, "follows another leader", &detail);
+            return Some(finding(ProblemKind::NotReady).detail(detail));
         }
 
+        let mut problem =
+            self.failed_check(node).or_else(|| self.problem_seen_by_leader(member))?;
+        for fault in &node.faults {
+            match fault.kind {
+                // The store waits, which is why the member is behind.
+                ProblemKind::DiskUnwritable | ProblemKind::Blocked
+                    if problem.kind == ProblemKind::NotReady =>
+                {
+                    problem.kind = fault.kind;
+                    problem.details.insert(0, fault.detail.clone());
+                }
+                ProblemKind::NoData => problem.details.push(fault.detail.clone()),
+                // Without a leader, this explains the outage instead.
+                ProblemKind::NoLeader if self.leader.is_some() => {
+                    problem.details.push(fault.detail.clone());
+                }
+                _ => {}
+            }
+        }
+        Some(problem)
+    }
+
+    fn failed_check(&self, node: &NodeReport) -> Option<Finding> {
+        let member = &node.status.id;
         let observed = self.observed_problem(member);
         let is_own_problem = |(check, _): &(&Check, &String)| match check {
             Check::Member | Check::Disk | Check::Space => true,
@@ -265,14 +290,9 @@ impl<'a> Subject<'a> {
         let is_consequence = |(check, _): &(&Check, &String)| {
             !matches!(check, Check::Member | Check::Disk | Check::Space)
         };
-        match node.failed_checks.iter().filter(is_own_problem).min_by_key(is_consequence) {
-            Some((check, reason)) => problem(
-                kind_of_failure(*check, node),
-                &format!("fails the check `{check}`"),
-                reason,
-            ),
-            None => self.problem_seen_by_leader(member),
-        }
+        let own_problems = node.failed_checks.iter().filter(is_own_problem);
+        let (check, reason) = own_problems.min_by_key(is_consequence)?;
+        Some(Finding::of_process(kind_of_failure(*check, node), member.endpoint()).detail(reason))
     }
 }
 

@@ -2,15 +2,11 @@
 
 use jraft_consensus::health::report::new_report;
 use jraft_consensus::{Check, Halted, NodeReport, NodeStatus, PeerReport};
-use jraft_spi::env::MonoTime;
-use jraft_spi::{HistoryId, LogIndex, RaftError, Status};
+use jraft_spi::advice::Advice;
+use jraft_spi::{Fault, HistoryId, LogIndex, ProblemKind, RaftError, Status};
 
-use super::inventory::SOFAJRAFT;
-use super::problem::Verdict;
-use super::protocol::ProtocolState;
-use crate::internal::health::{
-    Group, GroupHealth, Inventory, InventoryHealth, Listing, Membership,
-};
+use super::inventory::{Group, Inventory, Listing, SOFAJRAFT};
+use super::{GroupHealth, Membership, Overview, ProtocolState, Verdict};
 
 fn report_of(peer: &str) -> NodeReport {
     new_report(NodeStatus::new("g".parse().unwrap(), peer.parse().unwrap()))
@@ -61,8 +57,8 @@ fn failed(code: RaftError) -> Listing {
     Listing::Failed(Status::new(code, "reason"))
 }
 
-fn assess(inventory: &Inventory) -> InventoryHealth {
-    InventoryHealth::new(inventory, MonoTime::ZERO, None)
+fn assess(inventory: &Inventory) -> Overview {
+    super::overview::assess(inventory, /* previous */ None)
 }
 
 fn assess_g0(inventory: &Inventory) -> GroupHealth {
@@ -70,8 +66,11 @@ fn assess_g0(inventory: &Inventory) -> GroupHealth {
 }
 
 fn problems(inventory: &Inventory) -> Vec<String> {
-    let shared = assess(inventory).problems.into_iter();
-    shared.map(|shared| format!("{} x {}", shared.groups, shared.problem.cause)).collect()
+    assess(inventory).problems.iter().map(ToString::to_string).collect()
+}
+
+fn kinds(inventory: &Inventory) -> Vec<ProblemKind> {
+    assess(inventory).problems.iter().map(|problem| problem.kind).collect()
 }
 
 #[test]
@@ -90,32 +89,116 @@ fn no_restart_is_permitted_while_a_report_cannot_be_decoded() {
 fn skipped_step_of_a_rotation_is_named_and_forbids_restarts() {
     const INCOMPLETE: &str =
         "has not completed the rotation of the secret: it trusts new, then old";
-    const LACKS: &str = "lacks the secret with which a:1 signs: give both the same file";
     for (of_others, of_c, warning, can_restart) in [
         ("new", "new", "", true),
         ("new", "", "", true),
         ("old new", "old", "", true),
         ("new", "new old", INCOMPLETE, true),
-        ("new old", "old", LACKS, false),
+        ("new old", "old", "", false),
     ] {
         let mut inventory = healthy_inventory();
         for (process, ids) in [("a:1", of_others), ("b:1", of_others), ("c:1", of_c)] {
             let report = inventory.process_reports.entry(process.parse().unwrap()).or_default();
             report.secret_ids = ids.split_whitespace().map(str::to_owned).collect();
         }
-        assert_eq!(String::from_iter(inventory.access_warnings(&"c:1".parse().unwrap())), warning);
+        assert_eq!(String::from_iter(assess(&inventory).processes[2].warnings.clone()), warning);
+        let conflict = "c:1 has missed a new secret: it lacks the secret with which a:1 signs";
+        assert_eq!(problems(&inventory), Vec::from_iter((!can_restart).then_some(conflict)));
         assert_eq!(assess(&inventory).restart_problems(None).is_empty(), can_restart, "{of_c}");
     }
 }
 
 #[test]
-fn reason_that_a_warning_quotes_is_not_repeated() {
-    let warning = "no leader since it started: the database is lost";
+fn every_kind_has_advice_in_whole_sentences() {
+    assert!(ProblemKind::all().any(|kind| kind == ProblemKind::SecretConflict));
+    for kind in ProblemKind::all() {
+        let Advice { action, in_cluster, without_leader, .. } = Advice::of(kind);
+        for text in [Some(action), in_cluster, without_leader].into_iter().flatten() {
+            assert!(text.starts_with(char::is_uppercase) && text.ends_with('.'), "{kind:?}");
+        }
+    }
+}
+
+#[test]
+fn advice_for_member_that_is_down_depends_on_quorum_and_cluster() {
+    let advice = |inventory: &Inventory| assess(inventory).problems.last().unwrap().advice;
+    let mut inventory = healthy_inventory();
+    set_listing(&mut inventory, "c:1", failed(RaftError::EHOSTDOWN));
+    assert!(advice(&inventory).contains("`remove`"));
+    inventory.process_reports.entry("a:1".parse().unwrap()).or_default().is_machine = true;
+    assert!(advice(&inventory).contains("`cluster drain`"));
+    node(&mut inventory, "g0", "a:1").status.leader = None;
+    node(&mut inventory, "g0", "b:1").status.leader = None;
+    assert_eq!(advice(&inventory), "Start it with its data, or check its network.");
+}
+
+#[test]
+fn process_that_denies_access_is_not_called_down() {
+    for (code, kind, summary) in [
+        (RaftError::EACCES, ProblemKind::AccessDenied, "Access is denied"),
+        (RaftError::EHOSTDOWN, ProblemKind::Down, "No process responds"),
+    ] {
+        let mut inventory = Inventory::default();
+        set_listing(&mut inventory, "a:1", failed(code));
+        let overview = assess(&inventory);
+        assert_eq!((overview.verdict, kinds(&inventory)), (Verdict::Unavailable, vec![kind]));
+        assert!(overview.summary.starts_with(summary), "{}", overview.summary);
+        assert_eq!(overview.restart_problems(None), [overview.summary.clone()]);
+    }
+}
+
+#[test]
+fn each_fault_is_a_problem_of_its_own_kind() {
+    use ProblemKind::*;
+    for (peer, fault, verdict) in [
+        ("b:1", Fault::new(Overloaded, "why"), Verdict::AtRisk),
+        ("b:1", Fault::new(SaveStalled, "why"), Verdict::AtRisk),
+        ("b:1", Fault::new(Database, "why"), Verdict::AtRisk),
+        ("b:1", Fault::new(Unknown, "why"), Verdict::AtRisk),
+        ("a:1", Fault::new(AppFailure, "why"), Verdict::AtRisk),
+        ("a:1", Fault::blocking(AppFailure, "why"), Verdict::Unavailable),
+        ("a:1", Fault::blocking(MigrationFailed, "why"), Verdict::Unavailable),
+        ("a:1", Fault::new(Diverged, "why"), Verdict::Inconsistent),
+    ] {
+        let mut inventory = healthy_inventory();
+        node(&mut inventory, "g0", peer).faults.push(fault.clone());
+        let overview = assess(&inventory);
+        assert_eq!((kinds(&inventory), overview.verdict), (vec![fault.kind], verdict));
+        assert_eq!(overview.problems[0].details, ["why"]);
+        assert_eq!(overview.restart_problems(None), [""; 0], "a fix can be rolled out");
+    }
+}
+
+#[test]
+fn member_that_is_behind_states_what_its_store_waits_for() {
     let mut inventory = healthy_inventory();
     let member = node(&mut inventory, "g0", "b:1");
-    member.warnings = vec![warning.to_owned()];
-    member.failed_checks.insert(Check::Member, "the database is lost".to_owned());
-    assert_eq!(assess_g0(&inventory).members[1].warnings, [warning]);
+    member.failed_checks.insert(Check::Log, "4 entries behind".to_owned());
+    member.faults.push(Fault::new(ProblemKind::DiskUnwritable, "no room"));
+    assert_eq!(problems(&inventory), ["b:1 cannot write to disk: no room; 4 entries behind"]);
+}
+
+#[test]
+fn details_name_their_process_unless_all_have_them() {
+    let mut inventory = healthy_inventory();
+    for (name, peer, reason) in [("g0", "b:1", "x"), ("g1", "b:1", "y"), ("g1", "c:1", "x")] {
+        node(&mut inventory, name, peer).failed_checks.insert(Check::Votes, reason.to_owned());
+    }
+    assert_eq!(problems(&inventory), ["b:1, c:1 are not ready in groups g0, g1: x"]);
+    node(&mut inventory, "g1", "c:1").failed_checks.insert(Check::Votes, "z".to_owned());
+    assert_eq!(assess(&inventory).problems[0].details, ["b:1: x", "c:1: z"]);
+}
+
+#[test]
+fn slow_disk_and_older_build_are_warnings() {
+    let mut inventory = healthy_inventory();
+    let report = inventory.process_reports.entry("b:1".parse().unwrap()).or_default();
+    report.slow_fsync = Some(std::time::Duration::from_millis(300));
+    node(&mut inventory, "g1", "c:1").protocol_version = 1;
+    let overview = assess(&inventory);
+    assert!(overview.is_healthy());
+    assert!(overview.warnings[0].starts_with("b:1: has a slow disk: an fsync takes 300 ms"));
+    assert!(overview.warnings[1].starts_with("c:1: runs an older jraft"));
 }
 
 #[test]
@@ -134,13 +217,14 @@ fn reports_shared_cause_once_and_worst_groups_first() {
     node(&mut inventory, "g3", "b:1").status.history_id = HistoryId::new(2);
     node(&mut inventory, "g1", "b:1").failed_checks.insert(Check::Disk, "full".into());
     let expected = [
-        "1 x split brain",
-        "1 x no leader",
-        "4 x c:1 is unreachable",
-        "1 x b:1 fails the check `disk`",
+        "two independent leaders in group g3",
+        "no leader in group g2",
+        "c:1 is down",
+        "b:1 cannot write to disk",
     ];
-    assert_eq!(problems(&inventory), expected);
     let health = assess(&inventory);
+    assert!(health.problems.iter().map(|problem| &problem.summary).eq(expected));
+    assert_eq!(health.problems[2].groups.len(), 4);
     assert!(health.groups.iter().map(|it| it.group.as_str()).eq(["g3", "g2", "g0", "g1"]));
     let counts = health.processes.iter().map(|it| (it.groups, it.leaders, it.unhealthy));
     assert!(counts.eq([(4, 3, 0), (4, 0, 2), (4, 0, 4)]));
@@ -152,21 +236,22 @@ fn member_without_report_is_unhealthy_unless_it_runs_sofajraft() {
     set_listing(&mut inventory, "c:1", Listing::Unsupported(Status::new(RaftError::ENOENT, "")));
     assert!(assess(&inventory).summary.starts_with("All 4 groups are healthy. 3 of 3 processes"));
     progress(&mut inventory, "c:1").problem = Some("is slow".to_owned());
-    assert_eq!(problems(&inventory), ["1 x c:1 is slow"]);
+    assert_eq!(problems(&inventory), ["c:1 is not ready in group g0: is slow"]);
     set_listing(&mut inventory, "c:1", Listing::Listed { hidden: 0 });
-    assert_eq!(problems(&inventory), ["4 x c:1 does not run the group"]);
-    for code in [RaftError::EACCES, RaftError::EINVAL, RaftError::EBUSY] {
+    assert_eq!(problems(&inventory), ["c:1 has not started 4 groups, such as g0"]);
+    for code in [RaftError::EINVAL, RaftError::EBUSY] {
         set_listing(&mut inventory, "c:1", failed(code));
-        assert_eq!(problems(&inventory), ["4 x c:1 does not report its status"]);
-        assert_eq!(assess_g0(&inventory).members[2].warnings, ["reason"]);
+        assert_eq!(problems(&inventory), ["c:1 is down: reason"]);
     }
+    set_listing(&mut inventory, "c:1", failed(RaftError::EACCES));
+    assert_eq!(kinds(&inventory), [ProblemKind::AccessDenied]);
 }
 
 #[test]
 fn member_that_is_low_on_space_is_unhealthy() {
     let mut inventory = healthy_inventory();
     node(&mut inventory, "g0", "c:1").failed_checks.insert(Check::Space, "low".into());
-    assert_eq!(problems(&inventory), ["1 x c:1 fails the check `space`"]);
+    assert_eq!(problems(&inventory), ["c:1 is low on disk space: low"]);
     assert!(node(&mut inventory, "g0", "c:1").is_ready());
     assert_eq!(assess(&inventory).verdict, Verdict::AtRisk);
     node(&mut inventory, "g0", "b:1").failed_checks.insert(Check::Space, "low".into());
@@ -237,10 +322,10 @@ fn names_leaders_reason_and_members_without_data() {
     assert_eq!(problems(&inventory), [""; 0], "a new leader has not learned the readiness");
     progress(&mut inventory, "b:1").problem = Some("is slow".to_owned());
     node(&mut inventory, "g1", "c:1").status.last_log.index = LogIndex::ZERO;
-    assert_eq!(problems(&inventory), ["1 x b:1 is slow", "1 x c:1 has no data"]);
+    assert_eq!(kinds(&inventory), [ProblemKind::NoData, ProblemKind::NotReady]);
     node(&mut inventory, "g0", "b:1").failed_checks.insert(Check::Log, "?".into());
     let health = assess_g0(&inventory);
-    assert_eq!(health.members[1].warnings, ["b:1 is slow"]);
+    assert_eq!(health.problems[0].details, ["is slow"]);
     assert_eq!(health.failure_tolerance, Some(0));
 }
 
@@ -249,8 +334,8 @@ fn names_error_that_blocks_repair() {
     let mut inventory = healthy_inventory();
     node(&mut inventory, "g0", "c:1").status.last_log.index = LogIndex::ZERO;
     progress(&mut inventory, "c:1").error = Some("no space left".to_owned());
-    let warnings = &assess_g0(&inventory).members[2].warnings;
-    assert_eq!(warnings, &["it has no data, and its repair fails: no space left"]);
+    let expected = "c:1 has no complete copy of group g0: its repair fails: no space left";
+    assert_eq!(problems(&inventory), [expected]);
 }
 
 #[test]
@@ -287,7 +372,7 @@ fn stale_member_of_earlier_group_does_not_hide_live_group() {
     node(&mut inventory, "g0", "a:1").status.conf = "a:1,b:1".parse().unwrap();
     let stale = &mut node(&mut inventory, "g0", "c:1").status;
     (stale.history_id, stale.term.0, stale.leader) = (HistoryId::new(2), 9, None);
-    assert_eq!(problems(&inventory), ["1 x split brain"]);
+    assert_eq!(kinds(&inventory), [ProblemKind::SplitBrain]);
     let health = assess_g0(&inventory);
     assert_eq!(health.members[2].kind, Membership::OtherGroup);
     assert!(health.summary.contains("SPLIT BRAIN"), "{}", health.summary);
@@ -342,9 +427,9 @@ fn sofajraft_group_is_unhealthy_without_exactly_one_confirmed_leader() {
     // The leaders that `a:1`, `b:1` and `c:1` name, and the first problem.
     for (leaders, expected) in [
         (["a:1", "a:1", "a:1"], None),
-        (["d:1", "d:1", "d:1"], Some("no leader")),
-        (["a:1", "b:1", "b:1"], Some("two leaders")),
-        (["a:1", "a:1", "d:1"], Some("c:1 follows another leader")),
+        (["d:1", "d:1", "d:1"], Some(ProblemKind::NoLeader)),
+        (["a:1", "b:1", "b:1"], Some(ProblemKind::SplitBrain)),
+        (["a:1", "a:1", "d:1"], Some(ProblemKind::NotReady)),
     ] {
         let mut inventory = Inventory::default();
         for (peer, leader) in ["a:1", "b:1", "c:1"].into_iter().zip(leaders) {
@@ -355,8 +440,7 @@ fn sofajraft_group_is_unhealthy_without_exactly_one_confirmed_leader() {
             }
             inventory.add(node, /* metrics */ None);
         }
-        let health = assess(&inventory);
-        assert_eq!(health.problems.first().map(|it| &*it.problem.cause), expected, "{leaders:?}");
+        assert_eq!(kinds(&inventory).first().copied(), expected, "{leaders:?}");
     }
 }
 
@@ -375,8 +459,7 @@ fn node_that_waits_to_be_added_says_so() {
     let mut inventory = Inventory::default();
     inventory.add(node, /* metrics */ None);
     let health = assess(&inventory);
-    assert_eq!(health.problems[0].problem.detail, "waiting");
-    assert_eq!(health.groups[0].members[0].warnings, ["waiting"]);
+    assert_eq!(health.problems[0].details, ["a:1: waiting"]);
 }
 
 #[test]
@@ -385,8 +468,7 @@ fn wrong_clock_is_only_a_warning() {
     let report = node(&mut inventory, "g0", "b:1");
     (report.group_time_ms, report.wall_ms) = (Some(1_000_000), 1_060_000);
     assert_eq!(problems(&inventory), [""; 0]);
-    assert!(assess_g0(&inventory).members[1].warnings[0].contains("60 s ahead"));
-    assert!(assess(&inventory).processes[1].warnings[0].contains("60 s ahead"));
+    assert!(assess(&inventory).warnings[0].starts_with("b:1: wall clock is 60 s ahead"));
 }
 
 #[test]
@@ -400,28 +482,26 @@ fn unknown_lag_is_shown_as_unknown() {
 }
 
 #[test]
-fn busiest_healthy_group_comes_first() {
+fn busiest_healthy_group_comes_first_and_reads_of_all_members_count() {
     let mut inventory = healthy_inventory();
-    let previous = assess(&inventory);
-    node(&mut inventory, "g2", "a:1").status.committed = LogIndex(101);
-    let now = MonoTime::from_nanos(2_000_000_000);
-    let health = InventoryHealth::new(&inventory, now, Some(&previous));
-    assert_eq!((health.commits_per_s, health.groups[0].group.as_str()), (Some(50.0), "g2"));
+    for peer in ["a:1", "b:1", "c:1"] {
+        let activity = &mut node(&mut inventory, "g2", peer).activity;
+        (activity.commits_per_s, activity.reads_per_s) = (Some(50.0), Some(10.0));
+    }
+    let Overview { load, groups, .. } = assess(&inventory);
+    assert_eq!((load.commits_per_s, load.reads_per_s), (Some(50.0), Some(30.0)));
+    assert_eq!(groups[0].group.as_str(), "g2");
 }
 
 #[test]
 fn failed_migration_is_reported_once_and_makes_group_unhealthy() {
     let mut inventory = healthy_inventory();
     for peer in ["a:1", "b:1", "c:1"] {
-        let report = node(&mut inventory, "g0", peer);
-        report.app_failures = vec!["no such table".to_owned()];
-        report.warnings = report.app_failures.clone();
+        let fault = Fault::new(ProblemKind::MigrationFailed, "no such table");
+        node(&mut inventory, "g0", peer).faults.push(fault);
     }
     assert!(!assess(&inventory).is_healthy());
-    assert_eq!(problems(&inventory), ["1 x the application has failed or is too slow"]);
-    let members = assess_g0(&inventory).members;
-    let warnings: Vec<_> = members.into_iter().flat_map(|member| member.warnings).collect();
-    assert_eq!(warnings, ["no such table"]);
+    assert_eq!(problems(&inventory), ["a migration has failed in group g0: no such table"]);
 }
 
 #[test]
@@ -442,7 +522,9 @@ fn rollback_is_not_offered_once_nothing_delays_the_upgrade() {
         assert_eq!(can_roll_back(&inventory), Some(has_leader_noticed));
     }
 
-    node(&mut inventory, "g0", "a:1").app_failures.push("the migration has failed".into());
+    node(&mut inventory, "g0", "a:1").faults.push(Fault::new(ProblemKind::Overloaded, ""));
+    assert!(assess(&inventory).describe_versions()[0].ends_with("do not roll back."));
+    node(&mut inventory, "g0", "a:1").faults.push(Fault::new(ProblemKind::MigrationFailed, ""));
     assert_eq!(can_roll_back(&inventory), Some(true));
 }
 

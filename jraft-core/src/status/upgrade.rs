@@ -1,16 +1,18 @@
 //! Summarizes the application versions of some groups, for an operator who may want to roll back.
 
-#![allow(missing_docs, reason = "hidden from the documentation")]
-
+use std::collections::BTreeSet;
 use std::fmt;
 
 use jraft_consensus::NodeReport;
+use jraft_spi::{Endpoint, ProblemKind};
 use serde::Serialize;
 
-use super::inventory::Group;
+use super::format::list;
+use super::inventory::{Group, member_versions};
 
-/// The application versions of one group, or the highest ones of several groups.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+/// How far an upgrade of the application has come. `Display` prints this in one line.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
 pub struct UpgradeState {
     /// The highest version that the replicated state has reached. No older binary can run.
     pub active: u32,
@@ -21,27 +23,45 @@ pub struct UpgradeState {
     /// Whether the members that run `newest` can still return to `active`. `None` if that is
     /// unknown, because members without a leader may not have applied their log yet.
     pub can_roll_back: Option<bool>,
+    /// The processes for which the upgrade to `newest` waits: they are older, or down.
+    pub behind: BTreeSet<Endpoint>,
+}
+
+/// Combines `groups` with the application version of each process, which is `None` if that is down.
+/// Returns `None` if no node has an application with a version.
+///
+/// A sharded cluster passes the version that it has `recorded` as active. It lifts the limit on the
+/// version of its groups once all its processes run a newer one.
+pub fn upgrade_state<'a>(
+    groups: impl IntoIterator<Item = &'a Group> + Clone,
+    processes: &[(&Endpoint, Option<u32>)],
+    recorded: Option<u32>,
+    has_leaders: bool,
+) -> Option<UpgradeState> {
+    let nodes = || groups.clone().into_iter().flat_map(|group| group.nodes.values());
+    let active = nodes().map(|node| node.active_app_version).chain(recorded).max()?;
+    let of_processes = processes.iter().filter_map(|(_, version)| *version);
+    let newest = nodes().map(|node| node.app_version).chain(of_processes).max()?;
+    let behind = processes.iter().filter(|(_, version)| version.unwrap_or(active) < newest);
+    let behind: BTreeSet<_> = behind.map(|(process, _)| (*process).clone()).collect();
+
+    let is_limit_lifted = recorded.is_some() && behind.is_empty();
+    let is_upgrading = groups.clone().into_iter().any(|group| {
+        let mut nodes = group.nodes.values();
+        nodes.any(|node| node.is_migrating || will_raise_version(node, group, is_limit_lifted))
+    });
+    let is_pending = newest > active && !is_upgrading;
+    let can_roll_back = (has_leaders || !is_pending).then_some(is_pending);
+    (active > 0).then_some(UpgradeState { active, newest, is_upgrading, can_roll_back, behind })
 }
 
 impl UpgradeState {
-    /// Returns `None` if no node has an application with a version.
     pub(super) fn of<'a>(
-        groups: impl IntoIterator<Item = &'a Group>,
+        groups: impl IntoIterator<Item = &'a Group> + Clone,
         has_leaders: bool,
     ) -> Option<Self> {
-        let mut active = 0;
-        let mut newest = 0;
-        let mut is_upgrading = false;
-        for group in groups {
-            for node in group.nodes.values() {
-                is_upgrading |= node.is_migrating || will_raise_version(node, group);
-                active = active.max(node.active_app_version);
-                newest = newest.max(node.app_version);
-            }
-        }
-        let is_pending = newest > active && !is_upgrading;
-        let can_roll_back = (has_leaders || !is_pending).then_some(is_pending);
-        (active > 0).then_some(Self { active, newest, is_upgrading, can_roll_back })
+        let processes = member_versions(groups.clone(), |node| node.app_version);
+        upgrade_state(groups, &processes, /* recorded */ None, has_leaders)
     }
 
     /// Returns whether the application has ever had a second version. Until then, a status for
@@ -53,7 +73,7 @@ impl UpgradeState {
 
 /// Returns whether `node` leads `group`, and nothing keeps it from raising the version. A new
 /// leader does that only after a delay, which is too short for a rollback.
-fn will_raise_version(node: &NodeReport, group: &Group) -> bool {
+fn will_raise_version(node: &NodeReport, group: &Group, is_limit_lifted: bool) -> bool {
     let is_upgraded = |member| match group.nodes.get(member) {
         Some(report) => report.app_version > node.active_app_version,
         // The leader takes an election timeout to notice that a member has crashed.
@@ -64,20 +84,27 @@ fn will_raise_version(node: &NodeReport, group: &Group) -> bool {
     };
     node.status.is_leader()
         && node.active_app_version > 0
-        && !node.has_version_limit
-        && node.app_failures.is_empty()
+        && (!node.has_version_limit || is_limit_lifted)
+        && !node.has_fault(ProblemKind::MigrationFailed)
         && node.status.members().all(is_upgraded)
 }
 
 impl fmt::Display for UpgradeState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { active, newest, is_upgrading, can_roll_back } = *self;
+        let Self { active, newest, is_upgrading, can_roll_back, behind } = self;
         write!(f, "App version {active} is active. ")?;
         match can_roll_back {
-            _ if is_upgrading => {
+            _ if *is_upgrading => {
                 write!(f, "The upgrade to version {newest} is in progress: do not roll back.")
             }
-            Some(true) => write!(f, "A rollback from version {newest} is still possible."),
+            Some(true) if behind.is_empty() => {
+                write!(f, "A rollback from version {newest} is still possible.")
+            }
+            Some(true) => write!(
+                f,
+                "A rollback from version {newest} is still possible. The upgrade waits for {}.",
+                list(behind)
+            ),
             Some(false) => f.write_str("A rollback to an earlier version is no longer possible."),
             None => f.write_str("Without a leader, it is unknown whether a rollback is possible."),
         }

@@ -1,9 +1,11 @@
 //! The repair of a wiped member while the leader's `SaveSnapshot` is blocked.
 
 use jraft_core::internal::NodeExt;
+use jraft_core::status::ProblemKind;
 use jraft_core::{Node, Runtime};
 
 use super::*;
+use crate::support::faults;
 use crate::support::{blocking_runtime, in_virtual_time, make_leader};
 
 #[derive(Clone, Copy, PartialEq)]
@@ -53,7 +55,7 @@ async fn check_repair_despite_stalled_save(kind: Kind) {
     assert!(!wiped.node.report().is_ready() && members[A].database.lock().stall.is_none());
 
     sleep_ms(20_000).await;
-    let warnings = || members[A].node.report().warnings.concat();
+    let warnings = || faults(&members[A].node, ProblemKind::SaveStalled);
     assert!(warnings().contains("saving a snapshot has made no progress"), "{}", warnings());
     assert!(wiped.node.report().is_ready(), "{:?}", wiped.node.report());
     // Only the state in memory has an older snapshot to send.

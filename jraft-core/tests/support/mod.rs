@@ -176,3 +176,8 @@ impl Cluster<Sum> {
 pub(crate) fn poll_once<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
     future.poll(&mut Context::from_waker(Waker::noop()))
 }
+
+/// Returns the details of the faults of one kind that `node` reports, one per line.
+pub(crate) fn faults(node: &Node, kind: jraft_core::status::ProblemKind) -> String {
+    node.report().faults_of(kind).map(|fault| format!("{fault}\n")).collect()
+}

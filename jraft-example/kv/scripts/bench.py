@@ -175,7 +175,7 @@ def find_shard_leader(system, servers):
         return None
     if not (status := servers.admin("status")):
         raise Failure("`status` failed")
-    _placement, shard = status["groups"]
+    _placement, shard = status["cluster"]["groups"]
     return servers.peer_ports.index(int(shard["leader"].split(":")[1]))
 
 

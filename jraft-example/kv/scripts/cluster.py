@@ -245,8 +245,8 @@ class Cluster(Servers):
             return False
         # The balancer also counts the placement group.
         leaders = [
-            machine["leaders"] + (machine["address"] == status["groups"][0]["leader"])
-            for machine in status["machines"]
+            machine["leaders"] + (machine["address"] == status["cluster"]["groups"][0]["leader"])
+            for machine in status["cluster"]["machines"]
         ]
         return max(leaders) - min(leaders) <= 1
 

@@ -91,7 +91,8 @@ class FaultyCluster(cluster.Cluster):
     def has_recovered(self):
         time.sleep(1)
         status = self.admin("status")
-        return status and status["is_balanced"] and len(status["machines"]) == len(self.processes)
+        cluster = status and status.get("cluster")
+        return cluster and cluster["is_balanced"] and len(cluster["machines"]) == len(self.processes)
 
     def resources(self, index):
         """Returns the values of RESOURCES, or zeros if the machine is down."""

@@ -5,6 +5,7 @@ use std::{fmt, io};
 use jraft_spi::Endpoint;
 use jraft_spi::rpc::RpcError;
 
+use crate::bolt::FrameError;
 use crate::io::RejectedCertificate;
 
 /// The reason for a failed call. Certificate errors have their own variant, so that a node can
@@ -29,7 +30,11 @@ impl Failure {
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        if error.get_ref().is_some_and(|inner| inner.is::<RejectedCertificate>()) {
+        let is_about_certificate = error.get_ref().is_some_and(|inner| {
+            inner.is::<RejectedCertificate>()
+                || matches!(inner.downcast_ref(), Some(FrameError::TlsRequired))
+        });
+        if is_about_certificate {
             Self::Certificate(error.to_string())
         } else {
             Self::Other(error.to_string())

@@ -10,6 +10,7 @@ use jraft_cluster::BoxError;
 use jraft_cluster::admin::{Admin, RestoreOptions};
 use jraft_core::backup::Target;
 use jraft_core::option::RuntimeOptions;
+use jraft_core::status::ProblemKind;
 use jraft_core::{GroupId, Runtime};
 use jraft_tests::world::World;
 use serde::Deserialize;
@@ -135,7 +136,8 @@ impl Case {
     /// Returns the problems of the databases in the running processes.
     pub(super) fn database_problems(&self) -> Vec<String> {
         let nodes = self.running.iter().flat_map(|running| running.runtime.nodes());
-        nodes.flat_map(|node| node.report().database_problems).collect()
+        let faults = nodes.flat_map(|node| node.report().faults);
+        faults.filter(|fault| fault.kind == ProblemKind::Database).map(|it| it.detail).collect()
     }
 
     /// Checks that every running member has the known data, and that a retry changes nothing.

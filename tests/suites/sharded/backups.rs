@@ -94,7 +94,8 @@ fn shard_is_restored_although_its_survivors_have_logs_without_databases() {
     site.admin("init --shards=1");
     let paid = Load::start(site.connect(0)).finish();
     let backup = site.path("backup");
-    let shard = site.wait_until_balanced(3)["groups"][1]["name"].as_str().unwrap().to_owned();
+    let shard =
+        site.wait_until_balanced(3)["cluster"]["groups"][1]["name"].as_str().unwrap().to_owned();
     let output = run("jraft-admin", &[&site.seeds(), "--group", &shard, "backup", &backup]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("omit `--group`"), "{output:?}");
     site.admin(&format!("backup {backup}"));
@@ -103,7 +104,7 @@ fn shard_is_restored_although_its_survivors_have_logs_without_databases() {
     (0..3).for_each(|index| site.stop_and_delete_databases(index));
     (0..3).for_each(|index| site.start(index));
     site.wait_for_status(|status| {
-        let machines = list(&status["machines"]);
+        let machines = list(&status["cluster"]["machines"]);
         machines.iter().all(|machine| machine["is_up"] == true)
     });
     site.assert_rejected("recover --yes", r#""missing":[{"shard""#);
@@ -126,7 +127,7 @@ fn database_that_is_newer_than_all_logs_is_restored_rather_than_recovered() {
     fs::write(&segment, log).unwrap();
 
     site.start(0);
-    site.wait_for_status(|status| status["machines"][0]["is_up"] == true);
+    site.wait_for_status(|status| status["cluster"]["machines"][0]["is_up"] == true);
     site.assert_rejected("recover --yes", "writes that no surviving log has");
 
     site.kill(0);

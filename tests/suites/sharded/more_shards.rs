@@ -129,8 +129,8 @@ fn one_shard_becomes_four_and_then_sixteen_with_transfers_in_outbox() {
         target.admin(&format!("restore {dir} --shards={shards}{options}"));
         site = target;
         let status = site.wait_until_balanced(3);
-        assert_eq!(list(&status["groups"]).len(), shards + 1);
-        assert_eq!(status["settings"]["replace_after"]["secs"], replace_after);
+        assert_eq!(list(&status["cluster"]["groups"]).len(), shards + 1);
+        assert_eq!(status["cluster"]["settings"]["replace_after"]["secs"], replace_after);
         pay_and_check(&site, &mut balances);
     }
 }

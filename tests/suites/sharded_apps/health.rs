@@ -172,7 +172,7 @@ const CASES: &[Case] = &[
                 site.restart::<Database<2>>(machine);
             }
         },
-        problems: &[ProblemKind::AppFailure],
+        problems: &[ProblemKind::MigrationFailed],
         summary: "All 2 shards serve, but 1 is at risk.",
         can_restart: true,
         ..AT_RISK
@@ -252,7 +252,7 @@ fn tool_selects_shard_by_number_and_leaves_its_members_to_cluster() {
     assert!(site.admin("-g placement status").1.contains("-placement-0: "));
     assert!(site.admin("-g 2 status").1.contains("there is no shard 2"));
 
-    let name = site.json()["groups"][1]["name"].as_str().unwrap().to_owned();
+    let name = site.json()["cluster"]["groups"][1]["name"].as_str().unwrap().to_owned();
     let member = &site.machines[1].address;
     for command in [
         format!("-g 0 remove {member}"),

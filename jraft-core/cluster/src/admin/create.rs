@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
+use jraft_core::status::ProblemKind;
 
 use super::service::Admin;
 use super::survey::Survey;
@@ -69,10 +70,9 @@ impl Admin {
             let leaders = survey.placement.groups().filter_map(|(group, _)| survey.leader(group));
             let mut count = 0;
             for leader in leaders.filter(|leader| leader.active_app_version == 0) {
-                if leader.is_migrating || leader.app_failures.is_empty() {
-                    count += 1;
-                } else {
-                    failure.get_or_init(|| leader.app_failures.join("; "));
+                match leader.faults_of(ProblemKind::MigrationFailed).next() {
+                    Some(fault) if !leader.is_migrating => drop(failure.set(fault.clone())),
+                    _ => count += 1,
                 }
             }
             count

@@ -16,6 +16,6 @@ pub(crate) use self::recover::has_data;
 pub use self::recover::{ForcedShard, Recovery};
 pub use self::restore::RestoreOptions;
 pub use self::service::{Admin, Progress};
-pub use self::status::{ClusterStatus, GroupStatus, MachineStatus, Problem};
+pub use self::status::{ClusterStatus, GroupStatus, MachineStatus};
 pub use crate::protocol::{DiskUsage, Event};
-pub use jraft_core::status::{ProblemKind, Verdict};
+pub use jraft_core::status::{Problem, ProblemKind, Verdict};

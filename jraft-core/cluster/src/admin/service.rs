@@ -315,7 +315,7 @@ impl Admin {
 
             total = total.max(remaining);
             let done = total - remaining;
-            let problems = ClusterStatus::new(&survey).problems;
+            let problems = ClusterStatus::new(&survey).overview.problems;
             let problems = problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
             self.report(unit, done, total, &problems);
             if env.clock.now() >= deadline {

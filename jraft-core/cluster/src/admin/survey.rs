@@ -8,9 +8,9 @@ use std::time::Duration;
 use jraft_core::admin::CliService;
 use jraft_core::internal::CliServiceExt;
 use jraft_core::internal::RuntimeExt;
-use jraft_core::internal::health::{self, GroupHealth, Inventory, Listing};
+use jraft_core::internal::health::{self, Inventory, Listing, assess_group};
 use jraft_core::members::Endpoint;
-use jraft_core::status::{NodeReport, NodeStatus};
+use jraft_core::status::{GroupHealth, NodeReport, NodeStatus};
 use jraft_core::{GroupId, RaftError, Status};
 
 use crate::directory::Directory;
@@ -95,13 +95,13 @@ impl Survey {
         Ok(Self { placement, machines, inventory, names })
     }
 
-    fn nodes(&self, group: Group) -> Option<&health::Group> {
+    pub(super) fn nodes(&self, group: Group) -> Option<&health::Group> {
         self.inventory.groups.get(self.names.get(&group)?)
     }
 
     /// Assesses a group, unless none of its replicas runs.
     pub(super) fn health(&self, group: Group) -> Option<GroupHealth> {
-        Some(GroupHealth::new(&self.inventory, self.nodes(group)?))
+        Some(assess_group(&self.inventory, self.nodes(group)?, /* previous */ None))
     }
 
     pub(super) fn replicas(&self, group: Group) -> impl Iterator<Item = &NodeReport> {
@@ -142,15 +142,22 @@ impl Survey {
 }
 
 /// Adds what the probe of a machine has shown to `inventory`.
-fn add_report(inventory: &mut Inventory, address: &Endpoint, report: &Result<Arc<Report>>) {
+pub(super) fn add_report(
+    inventory: &mut Inventory,
+    address: &Endpoint,
+    report: &Result<Arc<Report>>,
+) {
     match report {
         Ok(report) => {
             let process = inventory.process_reports.entry(address.clone()).or_default();
             process.disk_stall = report.health.disk_stall;
+            inventory.processes.entry(address.clone()).or_insert(Listing::Listed { hidden: 0 });
         }
         Err(error) => {
-            let status = Status::new(RaftError::EHOSTDOWN, error.to_string());
-            inventory.processes.insert(address.clone(), Listing::Failed(status));
+            let is_denied = matches!(error, Error::AccessDenied(_));
+            let code = if is_denied { RaftError::EACCES } else { RaftError::EHOSTDOWN };
+            let failure = Listing::Failed(Status::new(code, error.to_string()));
+            inventory.processes.entry(address.clone()).or_insert(failure);
         }
     }
 }

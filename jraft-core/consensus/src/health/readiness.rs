@@ -50,8 +50,8 @@ impl NodeState {
         }
     }
 
-    /// Returns whether all checks pass.
-    pub fn is_ready(&self, now: MonoTime) -> bool {
+    /// Returns whether all checks pass, including `space`, which readiness ignores.
+    pub fn is_healthy(&self, now: MonoTime) -> bool {
         CHECKS.iter().all(|check| self.run_check(*check, now, self.health.applied).is_none())
     }
 
@@ -208,20 +208,15 @@ impl NodeState {
         applied.min(self.log.durable())
     }
 
-    /// Returns the index that this node must reach to be caught up.
-    ///
-    /// Returns `None` until an entry of the current term is committed here. Before that, the
-    /// leader's commit index may be far below the group's, for example after a restart.
+    /// Returns the index that this node must reach to be caught up, once that is known.
     fn target(&self, now: MonoTime) -> Option<Target> {
-        if self.log.term_at(self.committed()) != Some(self.term) {
-            return None;
-        }
+        let committed = self.current_commit()?;
         if self.leadership.is_some() {
             // With the commit index as its target, a leader that cannot commit would stay ready.
             return Some(Target { index: self.log.last().index, at: now });
         }
         let Target { index, at } = self.health.leader_commit?;
-        Some(Target { index: index.max(self.committed()), at })
+        Some(Target { index: index.max(committed), at })
     }
 
     /// Records the leader's commit index, and its view of this node. Requests with entries are not

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{Configuration, HistoryId, LogIndex, PeerId};
+use jraft_spi::{Configuration, Fault, HistoryId, LogId, LogIndex, PeerId, ProblemKind};
 
 use crate::node_state::NodeState;
 use crate::node_status::NodeStatus;
 use crate::peer_reports::versions::PROTOCOL_VERSION;
 use crate::replication::replicator::Replicator;
-use crate::report::{Check, NodeMetrics, NodeReport, PeerReport, ReplicationState};
+use crate::report::{Activity, Check, NodeMetrics, NodeReport, PeerReport, ReplicationState};
 use crate::setup::Timing;
 
 /// The checks that a node runs.
@@ -36,19 +36,14 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         active_protocol_version: 0,
         has_version_limit: false,
         is_migrating: false,
-        are_commands_blocked: false,
-        app_failures: Vec::new(),
         database_engine: None,
-        database_problems: Vec::new(),
         wall_ms: 0,
         group_time_ms: None,
         leader_age_ms: 0,
         full_snapshot: LogIndex::ZERO,
         transfers: Vec::new(),
-        space_shortage: None,
         failure_tolerance: None,
-        warnings: Vec::new(),
-        state_divergence: None,
+        faults: Vec::new(),
         incarnation: 0,
         recorded_incarnations: BTreeMap::new(),
         lost_data: false,
@@ -60,6 +55,7 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         joins_as_learner: false,
         is_listening: false,
         known_member: None,
+        activity: Activity::default(),
         failed_checks: BTreeMap::new(),
         peers: BTreeMap::new(),
     }
@@ -82,37 +78,14 @@ impl NodeState {
     pub fn add_to_report(&self, now: MonoTime, applied: LogIndex, report: &mut NodeReport) {
         report.app_version = self.setup.app_version;
         report.common_app_version = self.common_version().app_version;
-        let halt_reason = self.halted().map(|halted| &halted.reason);
-        let low_space_warning = self.low_space_warning();
-        let warnings = [
-            self.error(),
-            halt_reason,
-            self.disk_full_status(),
-            self.no_leader_diagnosis(),
-            low_space_warning.as_ref(),
-        ];
-        report.warnings =
-            warnings.into_iter().flatten().map(|warning| warning.message().to_owned()).collect();
-
-        // A save that waits for space is not the fault of the application.
-        let stalled_save = self.stalled_save_reason().filter(|_| !self.is_own_disk_low());
-        report.app_failures.extend(stalled_save.map(|reason| reason.to_string()));
-        report.space_shortage = self.space_shortage(now).map(|error| error.message().to_owned());
+        report.faults = self.faults(now);
         report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
         report.incarnation = self.data.incarnation;
         let recorded = self.conf.incarnations.iter().map(|(voter, id)| (voter.clone(), *id));
         report.recorded_incarnations = recorded.collect();
         report.lost_data = self.has_lost_data();
         report.lost_database = self.awaits_database();
-        report.database_problems.extend(self.corruption_problem());
-        let database = self.snapshots.checkpoints.as_ref().map(|state| state.replay_until);
-        report.database_ahead_of_log = database.filter(|last| *last > self.last_log());
-        report.warnings.extend(report.database_ahead_of_log.map(|last| {
-            format!(
-                "its database holds the entries up to {}, but its log has lost them",
-                last.index
-            )
-        }));
+        report.database_ahead_of_log = self.database_ahead_of_log();
         report.latest_history_id = self.history_id();
         report.removed = self.is_removed(now);
         self.add_seeds_to_report(now, report);
@@ -125,7 +98,6 @@ impl NodeState {
                 progress.unfit_to_lead = self.objection_to(&peer.peer, now).map(str::to_owned);
                 report.peers.insert(peer.peer.clone(), progress);
             }
-            report.state_divergence = leadership.log_hash_check.describe_mismatches();
         }
 
         for check in CHECKS {
@@ -136,10 +108,51 @@ impl NodeState {
         report.failure_tolerance = self.failure_tolerance(report.failed_checks.is_empty(), now);
     }
 
+    fn database_ahead_of_log(&self) -> Option<LogId> {
+        let database = self.snapshots.checkpoints.as_ref().map(|state| state.replay_until);
+        database.filter(|last| *last > self.last_log())
+    }
+
+    fn faults(&self, now: MonoTime) -> Vec<Fault> {
+        let low_space = self.low_space_warning();
+        let errors = [
+            (ProblemKind::Failed, self.error()),
+            (ProblemKind::Halted, self.halted().map(|halted| &halted.reason)),
+            (ProblemKind::DiskUnwritable, self.disk_full_status()),
+            (ProblemKind::NoLeader, self.no_leader_diagnosis()),
+            (ProblemKind::LowOnSpace, low_space.as_ref()),
+        ];
+        let errors = errors.map(|(kind, error)| Some(Fault::new(kind, error?.message())));
+        let shortage = self.space_shortage(now);
+        let shortage =
+            shortage.map(|error| Fault::blocking(ProblemKind::LowOnSpace, error.message()));
+
+        // A save that waits for space is not the fault of the application.
+        let stalled_save = self.stalled_save_reason().filter(|_| !self.is_own_disk_low());
+        let lost_entries = self.database_ahead_of_log().map(|LogId { index, .. }| {
+            format!("its database holds the entries up to {index}, but its log has lost them")
+        });
+        let hash_check = self.leadership.as_ref().map(|leadership| &leadership.log_hash_check);
+        let findings = [
+            (ProblemKind::SaveStalled, stalled_save.map(|reason| reason.to_string())),
+            (ProblemKind::Database, self.corruption_problem()),
+            (ProblemKind::NoData, lost_entries),
+            (ProblemKind::Diverged, hash_check.and_then(|check| check.describe_mismatches())),
+        ];
+        let findings = findings.map(|(kind, detail)| Some(Fault::new(kind, detail?)));
+        errors.into_iter().chain([shortage]).chain(findings).flatten().collect()
+    }
+
     /// Returns how long the links and disks take to commit an entry and to persist it here, in
     /// milliseconds. This is the last estimate of a leader, and excludes the time in queues.
     pub const fn commit_latency_ms(&self) -> u32 {
         self.health.commit_latency_ms
+    }
+
+    /// Returns the commit index, once an entry of the current term is committed here. Before that,
+    /// it may be far below the group's, for example after a restart.
+    pub fn current_commit(&self) -> Option<LogIndex> {
+        Some(self.committed()).filter(|index| self.log.term_at(*index) == Some(self.term))
     }
 
     /// Returns whether the log has entries that are not durable yet.

@@ -107,7 +107,7 @@ impl NodeState {
         let is_corrupt = self.data.corruption.is_some();
         MemberReport {
             applied: self.health.applied_hashes.latest(),
-            is_unready: !self.is_ready(step.now),
+            is_unready: !self.is_healthy(step.now),
             is_low_on_space: self.is_own_disk_low(),
             lost_checkpoint: self.lost_checkpoint(),
             fitness: self.own_fitness(step.now),

@@ -42,7 +42,8 @@ fn follower_serves_until_leader_has_passed_check() {
     let mut group = group_with_corrupt(&[1]);
     let status = report(&group, 1);
     assert!(status.is_ready(), "{status:?}");
-    assert!(status.database_problems[0].contains("b:1 is corrupt: page 7"));
+    let fault = status.faults_of(jraft_spi::ProblemKind::Database).next().unwrap();
+    assert!(fault.detail.contains("b:1 is corrupt: page 7"));
     assert!(awaiting_members(&group).is_empty());
 
     let committed = group.state(1).committed();

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use jraft_core::LogIndex;
 use jraft_core::sim::NodeView;
+use jraft_core::status::ProblemKind;
 
 use self::convergence::{await_convergence, check_same_state};
 use super::app::checker::{AppChecker, AppKind, AppSpec};
@@ -323,7 +324,7 @@ fn check_final_state(world: &World, group: &SimGroup) {
     // deterministic as the rest of the run.
     for node in (0..world.nodes.len()).filter_map(|node| group.node(node)) {
         let report = node.report();
-        if let Some(divergence) = &report.state_divergence {
+        if let Some(divergence) = report.faults_of(ProblemKind::Diverged).next() {
             group.fail(format!("state_machine_safety: {} reports: {divergence}", report.status.id));
             return;
         }

@@ -211,7 +211,7 @@ fn divergence_is_reported_until_check_passes() {
         let wait_for_reporters = |count| {
             let (env, members) = (host.runtime.env(), &members);
             let reports_divergence = |member: &&RaftGroupService<RawHandle>| {
-                member.node().report().state_divergence.is_some()
+                member.node().report().has_fault(crate::status::ProblemKind::Diverged)
             };
             async move {
                 while members.iter().filter(reports_divergence).count() != count {
@@ -290,13 +290,8 @@ fn periodic_hash_check_reports_divergence() {
             host.runtime.env().sleep(Duration::from_millis(20)).await;
         }
         let mut reports = members.iter().map(|member| member.node().report());
-        let diverged = reports
-            .find(|report| report.state_divergence.is_some())
-            .expect("the leader must report the divergence");
-        assert!(
-            diverged.warnings.contains(diverged.state_divergence.as_ref().unwrap()),
-            "{diverged:?}"
-        );
+        let has_diverged = reports.any(|it| it.has_fault(crate::status::ProblemKind::Diverged));
+        assert!(has_diverged, "the leader must report the divergence");
         host.runtime.shutdown().await.unwrap();
     });
 }

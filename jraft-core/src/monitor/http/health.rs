@@ -61,8 +61,8 @@ fn failure_of_all_nodes(nodes: &[Node]) -> Option<String> {
     if !nodes.iter().all(|node| has_failed(node) || node.report().removed) {
         return None;
     }
-    let failed = nodes.iter().find(|node| has_failed(node))?;
-    Some(failed.report().warnings.into_iter().next().unwrap_or_else(|| "failed".into()))
+    let error = nodes.iter().find(|node| has_failed(node))?.status().error;
+    Some(error.map_or_else(|| "failed".to_owned(), |error| error.message().to_owned()))
 }
 
 /// Checks whether the local nodes of `group` are ready to serve clients.

@@ -1,8 +1,9 @@
 //! The status port: a read-only HTTP server for the status page, metrics and health probes.
 
-mod group;
-mod groups_page;
+mod group_page;
+mod groups;
 mod health;
+mod overview_page;
 mod page;
 mod port;
 mod routes;

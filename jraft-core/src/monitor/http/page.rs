@@ -1,15 +1,13 @@
-//! Renders the status page of one group. The HTML is complete without scripts: `page.js` only
-//! reloads the HTML every second and swaps in the new content.
+//! Renders what the status pages have in common. The HTML is complete without scripts: `page.js`
+//! only reloads it every second and swaps in the new content.
 
 use std::time::Duration;
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Markup, html};
 
-use crate::explain::Diagnosis;
-use crate::internal::health::{
-    ClusterView, GroupHealth, Load, MemberHealth, MemberRole, UpgradeState, format_duration,
-};
-use crate::status::Verdict;
+use crate::status::format::{format_bytes, format_count, format_micros, format_seconds};
+use crate::status::transfers::{TransferRow, TransferTable};
+use crate::status::{GroupHealth, Load, MemberCall, Overview, Problem, Verdict};
 
 pub(super) const STYLE: &str = include_str!("page.css");
 pub(super) const SCRIPT: &str = include_str!("page.js");
@@ -26,109 +24,151 @@ pub(super) fn no_nodes(group: Option<&str>, auto_refresh: bool) -> String {
     document("jraft", html! {}, body, auto_refresh)
 }
 
-pub(super) fn render(
-    group: &GroupHealth,
-    diagnoses: &[Diagnosis],
-    history: &[Load],
-    auto_refresh: bool,
-) -> String {
-    let options = group.metrics.as_ref().map(|(_, metrics)| &metrics.options);
-    let body = html! {
-        h1 { (group.group) }
-        (summary(group.verdict, &group.summary))
-        (app_versions(group.app_versions))
-        (member_table(&group.members))
-        section #transfers { (GroupHealth::transfer_table(std::slice::from_ref(group))) }
-        (load_cards(&group.load, history))
-        @if !diagnoses.is_empty() {
-            h2 { "Leader changes" }
-            ol { @for diagnosis in diagnoses { li { (diagnosis.text) } } }
-        }
-        @if let Some(options) = options.filter(|options| !options.is_empty()) {
-            h2 { "Non-default options of the leader" }
-            ul { @for (name, value) in options { li { code { (name) " = " (value) } } } }
-        }
-    };
-    document(&format!("{}: {}", group.group, group.summary), html! {}, body, auto_refresh)
-}
-
-/// Renders the page of a sharded cluster.
-pub(super) fn of_cluster(cluster: &dyn ClusterView, auto_refresh: bool) -> String {
-    document(&cluster.title(), html! {}, PreEscaped(cluster.html()), auto_refresh)
-}
-
 pub(super) fn summary(verdict: Verdict, text: &str) -> Markup {
     html! { p #summary aria-live="polite" class=(verdict.name()) { strong { (verdict) "." } " " (text) } }
 }
 
-pub(super) fn app_versions(versions: Option<UpgradeState>) -> Markup {
-    let relevant = versions.filter(UpgradeState::is_relevant);
-    html! { @if let Some(versions) = relevant { p { (versions.to_string()) } } }
-}
-
-/// Cells of class `wide` are hidden on narrow screens.
-fn member_table(members: &[MemberHealth]) -> Markup {
+/// Renders the problems with their advice, the warnings, and the state of an upgrade.
+pub(super) fn problems(overview: &Overview) -> Markup {
+    let Overview { problems, warnings, .. } = overview;
     html! {
-        table aria-label="Members" {
-            thead { tr {
-                th scope="col" { "Member" }
-                th scope="col" { "Role" }
-                th.number scope="col" { "Lag (entries)" }
-                th.number scope="col" { "Last contact" }
-                th.number.wide scope="col" { "Round trip" }
-                th.number.wide scope="col" { "Fsync p99" }
-                th.wide scope="col" { "Version" }
-                th.number.wide scope="col" { "App version" }
-            } }
-            tbody { @for member in members { (member_rows(member)) } }
+        section #problems {
+            @if !problems.is_empty() || !warnings.is_empty() {
+                h2 { @if problems.is_empty() { "Warnings" } @else { "Problems" } }
+                ul.card {
+                    @for listed in problems { (problem(listed)) }
+                    @for warning in warnings {
+                        li { span.label { "Warning" } " " (with_code(warning)) }
+                    }
+                }
+            }
+            @for line in overview.describe_versions() { p { (line) } }
         }
     }
 }
 
-fn member_rows(member: &MemberHealth) -> Markup {
-    // The symbols differ in shape, so the state is readable without colour.
-    let symbol = match member.role {
-        _ if member.unhealthy => "✕",
-        MemberRole::Leader => "●",
-        _ => "○",
-    };
-    let replication = member.replication.as_ref();
-    let last_contact = replication.map(|peer| Duration::from_millis(peer.last_contact_ms));
-    let is_reachable = member.role != MemberRole::Unreachable;
-    let round_trip =
-        if is_reachable { replication.and_then(|peer| peer.round_trip_us) } else { None };
-    let micros = |micros: Option<u64>| micros.map(format_micros).unwrap_or_default();
+fn problem(problem: &Problem) -> Markup {
     html! {
-        tr.bad[member.unhealthy] {
-            th scope="row" { (member.peer) }
-            td { (symbol) " " (member.label()) }
-            td.number { (member.describe_lag(format_count).unwrap_or_default()) }
-            td.number { @if let Some(time) = last_contact { (format_duration(time)) " ago" } }
-            td.number.wide { (micros(round_trip)) }
-            td.number.wide { (micros(member.fsync_p99_us)) }
-            td.wide { (member.version.as_deref().unwrap_or_default()) }
-            td.number.wide { @if let Some(version) = member.app_version { (version) } }
+        li data-kind=(problem.kind.name()) {
+            span.label.(problem.severity.name()) { (problem.severity) }
+            " " strong { (problem.summary) }
+            @for detail in &problem.details { p.muted { (detail) } }
+            p { (with_code(problem.advice)) " See " code { (problem.page) } "." }
         }
-        @for warning in &member.warnings { tr { td.warning colspan="8" { (warning) } } }
     }
 }
 
-/// Renders the leader's current load, with sparklines of the last five minutes.
-fn load_cards(load: &Load, history: &[Load]) -> Markup {
-    let card = |name: &str, read: fn(&Load) -> Option<u64>, format: fn(u64) -> String| {
-        let samples: Vec<_> = history.iter().map(|load| Some(read(load)? as f64)).collect();
-        let value = read(load).map_or_else(|| "–".to_owned(), format);
-        html! { div { dt { (name) } dd { (value) (sparkline(&samples)) } } }
-    };
+/// Renders the parts of `text` that are between backticks as code.
+fn with_code(text: &str) -> Markup {
+    html! {
+        @for (position, part) in text.split('`').enumerate() {
+            @if position % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
+pub(super) fn slow_calls(overview: &Overview) -> Markup {
+    let calls = &overview.load.slow_calls;
+    html! {
+        section #slow-calls { @if !calls.is_empty() {
+            h2 { "Slow calls " small { "The slowest of the last 10 minutes" } }
+            table aria-label="Slow calls" {
+                thead { tr {
+                    th scope="col" { "Call" }
+                    @for name in ["Took", "Ended"] { th.number scope="col" { (name) } }
+                    @for name in ["Group", "Member"] { th.wide scope="col" { (name) } }
+                } }
+                tbody { @for call in calls { (slow_call(call, overview.group(&call.group))) } }
+            }
+        } }
+    }
+}
+
+fn slow_call(MemberCall { peer, call, .. }: &MemberCall, group: Option<&GroupHealth>) -> Markup {
+    html! {
+        tr {
+            td.address {
+                (call.kind.name()) " " strong { (call.name) }
+                @if let Some(statement) = &call.statement { br; code.muted { (statement) } }
+            }
+            td.number { (format_micros(call.duration_us)) }
+            td.number { (format_age(call.age_ms)) }
+            td.wide { @if let Some(group) = group { (group_link(group)) } }
+            td.wide { (peer) }
+        }
+    }
+}
+
+pub(super) fn transfers(overview: &Overview) -> Markup {
+    let table = TransferTable::new(&overview.groups);
+    let [kind, group, from, to, sent, age, restarts, holds] = TransferTable::COLUMNS;
+    html! {
+        section #transfers { @if !table.rows.is_empty() {
+            h2 { "Transfers " small { (table.rows.len() + table.omitted) } }
+            table aria-label="Transfers" {
+                thead { tr {
+                    @for name in [kind, group] { th scope="col" { (name) } }
+                    @for name in [from, to] { th.wide scope="col" { (name) } }
+                    @for name in [sent, age] { th.number scope="col" { (name) } }
+                    @for name in [restarts, holds] { th.number.wide scope="col" { (name) } }
+                } }
+                tbody { @for row in &table.rows { (transfer(row)) } }
+            }
+        } }
+    }
+}
+
+fn transfer(row: &TransferRow<'_>) -> Markup {
+    let [kind, _, from, to, sent, age, restarts, holds] = row.cells();
+    let report = row.report;
+    html! {
+        tr {
+            td { (kind) }
+            td.address { (group_link(row.group)) }
+            @for address in [from, to] { td.address.wide { (address) } }
+            td.number {
+                (sent)
+                @if report.total_bytes > 0 {
+                    progress.wide value=(report.sent_bytes) max=(report.total_bytes) {}
+                }
+            }
+            td.number { (age) }
+            td.number.wide.bad[report.restarts > 0] { (restarts) }
+            td.number.wide { (holds) }
+        }
+    }
+}
+
+/// A group's name has only letters, digits, `-` and `_`, so it needs no percent-encoding.
+pub(super) fn group_link(group: &GroupHealth) -> Markup {
+    html! { a href={ "?group=" (group.group) } { (group.label) } }
+}
+
+/// Renders the rates, the size of the database and the age of the last backup.
+pub(super) fn load_cards(load: &Load, history: &[Load]) -> Markup {
     let commits = |load: &Load| Some(load.commits_per_s?.round() as u64);
+    let reads = |load: &Load| Some(load.reads_per_s?.round() as u64);
     html! {
-        dl.numbers {
-            (card("Commits per second", commits, format_count))
-            (card("Proposal p99", |load| load.proposal_p99_us, format_micros))
-            (card("Fsync p99", |load| load.fsync_p99_us, format_micros))
-            (card("Queued proposals", |load| load.queued, format_count))
+        (card("Commits per second", load, history, commits, format_count))
+        (card("Reads per second", load, history, reads, format_count))
+        @if load.database_bytes.is_some() {
+            (card("Database", load, history, |load| load.database_bytes, format_bytes))
         }
+        (card("Last backup", load, /* history */ &[], |load| load.last_backup_age_ms, format_age))
     }
+}
+
+/// Renders one value of `load`, with a sparkline of its `history`.
+pub(super) fn card(
+    name: &str,
+    load: &Load,
+    history: &[Load],
+    read: fn(&Load) -> Option<u64>,
+    format: fn(u64) -> String,
+) -> Markup {
+    let samples: Vec<_> = history.iter().map(|load| Some(read(load)? as f64)).collect();
+    let value = read(load).map_or_else(|| "–".to_owned(), format);
+    html! { div { dt { (name) } dd { (value) (sparkline(&samples)) } } }
 }
 
 /// Renders the samples as an SVG line, skipping missing ones.
@@ -183,19 +223,6 @@ pub(super) fn document(title: &str, header: Markup, body: Markup, auto_refresh: 
     page.into_string()
 }
 
-fn format_micros(micros: u64) -> String {
-    format_duration(Duration::from_micros(micros))
-}
-
-/// Formats `71200` as `71,200`.
-pub(super) fn format_count(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (i, digit) in digits.chars().enumerate() {
-        if i > 0 && (digits.len() - i).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
+fn format_age(millis: u64) -> String {
+    format!("{} ago", format_seconds(Duration::from_millis(millis)))
 }

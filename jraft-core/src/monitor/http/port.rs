@@ -19,7 +19,7 @@ use jraft_spi::{Configuration, Endpoint, GroupId};
 use slog::{Logger, info};
 use tokio::sync::{Notify, Semaphore, oneshot};
 
-use super::group::Groups;
+use super::groups::Groups;
 use super::routes::{Routes, is_probe};
 use crate::service::app_listener::incoming;
 use crate::service::{Runtime, StartError};

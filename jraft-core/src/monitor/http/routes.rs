@@ -11,16 +11,17 @@ use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use jraft_spi::GroupId;
 use jraft_spi::env::MonoTime;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use super::group::{Groups, Selection};
-use super::groups_page;
+use super::groups::{Groups, Selection};
 use super::health::{
     Health, check_group_readiness, check_liveness, check_readiness, check_startup, check_that_none,
 };
-use super::page;
-use crate::internal::health::{ClusterView, InventoryHealth};
+use super::overview_page::{self, MAX_LISTED_GROUPS};
+use super::{group_page, page};
+use crate::service::ClusterOverview;
+use crate::status::Overview;
 use crate::sync::Mutex;
 
 /// The state that all requests share.
@@ -144,7 +145,7 @@ impl Routes {
             "/livez" => Reply::for_probe(check_liveness(runtime).await),
             "/startupz" => Reply::for_probe(check_startup(runtime)),
             "/restartz" => self.on_worker(|routes| async move { routes.restart().await }).await,
-            "/readyz" | "/health" => match self.local_group(&query) {
+            "/readyz" => match self.local_group(&query) {
                 Ok(Some(group)) => Reply::for_probe(check_group_readiness(runtime, &group)),
                 Ok(None) => Reply::for_probe(check_readiness(runtime)),
                 Err(reply) => reply,
@@ -205,9 +206,9 @@ impl Routes {
     }
 
     /// Returns the state of the sharded cluster, unless there is none or the query selects a group.
-    async fn cluster_view(&self, query: &Query) -> Option<Arc<dyn ClusterView>> {
+    async fn cluster(&self, query: &Query) -> Option<ClusterOverview> {
         let cluster = self.groups.runtime.cluster_monitor().filter(|_| query.group().is_none())?;
-        Some(cluster.view().await)
+        Some(cluster.overview().await)
     }
 
     /// Checks whether any one process can be stopped without the loss of a quorum.
@@ -227,8 +228,8 @@ impl Routes {
             Err(reply) => return reply,
         }
 
-        // The metrics of a cluster are read from its latest view.
-        self.cluster_view(query).await;
+        // The metrics of a cluster are read from its latest overview.
+        self.cluster(query).await;
         let now = runtime.env().clock.now();
         let mut cache = self.cached_metrics.lock();
         if let Some(cached) = &*cache
@@ -243,8 +244,8 @@ impl Routes {
 
     async fn page(&self, query: &Query) -> Reply {
         let auto_refresh = query.auto_refresh();
-        if let Some(cluster) = self.cluster_view(query).await {
-            return Reply::ok(HTML, page::of_cluster(&*cluster, auto_refresh));
+        if let Some(cluster) = self.cluster(query).await {
+            return Reply::ok(HTML, overview_page::of_cluster(&cluster, auto_refresh));
         }
         let html = match self.groups.select(query.group()).await {
             Selection::Nothing if query.group().is_some() => {
@@ -257,38 +258,51 @@ impl Routes {
                 let diagnoses = self.groups.diagnoses(&group);
                 let history = self.groups.history(&group);
                 match health.groups.first() {
-                    Some(group) => page::render(group, &diagnoses, &history, auto_refresh),
-                    None => groups_page::render(&health, /* search */ "", auto_refresh),
+                    Some(group) => {
+                        group_page::render(&health, group, &diagnoses, &history, auto_refresh)
+                    }
+                    None => overview_page::of_groups(&health, /* search */ "", auto_refresh),
                 }
             }
-            Selection::Cluster => {
+            Selection::AllGroups => {
                 let health = self.groups.health(/* group */ None).await;
-                groups_page::render(&health, query.search(), auto_refresh)
+                overview_page::of_groups(&health, query.search(), auto_refresh)
             }
         };
         Reply::ok(HTML, html)
     }
 
-    /// Returns what `jraft-admin status --json` prints. Outside a sharded cluster, it lists at most
-    /// 50 groups.
+    /// Returns what `jraft-admin status --json` prints, but for at most 50 groups.
     async fn json(&self, query: &Query) -> Reply {
-        if let Some(cluster) = self.cluster_view(query).await {
-            return Reply::ok(JSON, cluster.json());
+        if let Some(cluster) = self.cluster(query).await {
+            let mut body = limited_json(cluster.overview, query.search());
+            body["cluster"] = cluster.details;
+            return Reply::ok(JSON, format!("{body}\n"));
         }
         let group = match self.groups.select(query.group()).await {
             Selection::Nothing if query.group().is_some() => return no_such_group(),
-            Selection::Nothing | Selection::Cluster => None,
+            Selection::Nothing | Selection::AllGroups => None,
             Selection::Group(group) => Some(group),
         };
-        let mut health = InventoryHealth::clone(&*self.groups.health(group.as_ref()).await);
-        health.groups.retain(|listed| listed.group.as_str().contains(query.search()));
-        health.groups.truncate(groups_page::MAX_LISTED_GROUPS);
-        let mut body = json!(health);
+        let overview = Overview::clone(&*self.groups.health(group.as_ref()).await);
+        let mut body = limited_json(overview, query.search());
         if let Some(group) = group {
             body["leader_changes"] = json!(self.groups.diagnoses(&group));
         }
         Reply::ok(JSON, format!("{body}\n"))
     }
+}
+
+/// Encodes `overview` with the first of the groups whose name contains `search`.
+fn limited_json(mut overview: Overview, search: &str) -> Value {
+    overview.groups.retain(|listed| listed.group.as_str().contains(search));
+    overview.groups.truncate(MAX_LISTED_GROUPS);
+    let of_problems = overview.problems.iter_mut().map(|problem| &mut problem.groups);
+    let of_processes = overview.processes.iter_mut().map(|process| &mut process.needed_by);
+    for names in of_problems.chain(of_processes) {
+        names.truncate(MAX_LISTED_GROUPS);
+    }
+    json!(overview)
 }
 
 fn no_such_group() -> Reply {
@@ -297,7 +311,7 @@ fn no_such_group() -> Reply {
 
 /// Returns whether the request is a health probe, which needs no certificate.
 pub(super) fn is_probe(request: &Request<Incoming>) -> bool {
-    matches!(request.uri().path(), "/livez" | "/readyz" | "/startupz" | "/health")
+    matches!(request.uri().path(), "/livez" | "/readyz" | "/startupz")
 }
 
 /// Security headers. They make the browser block scripts and resources from other origins, even if
@@ -317,10 +331,8 @@ const RESPONSE_HEADERS: [(&str, &str); 4] = [
 struct Query(BTreeMap<String, String>);
 
 impl Query {
-    /// Parses a URL query such as `a=1&b=2`, decoding percent escapes and `+` in values.
     fn parse(query: &str) -> Self {
-        let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-        Self(pairs.map(|(name, value)| (name.to_owned(), percent_decode(value))).collect())
+        Self(form_urlencoded::parse(query.as_bytes()).into_owned().collect())
     }
 
     fn group(&self) -> Option<&str> {
@@ -336,20 +348,4 @@ impl Query {
     fn auto_refresh(&self) -> bool {
         self.0.get("live").is_none_or(|value| value != "0")
     }
-}
-
-fn percent_decode(value: &str) -> String {
-    let mut bytes = value.bytes();
-    let mut text = Vec::new();
-    while let Some(byte) = bytes.next() {
-        text.push(match byte {
-            b'+' => b' ',
-            b'%' => {
-                let mut digit = || char::from(bytes.next()?).to_digit(16);
-                digit().zip(digit()).map_or(b'?', |(high, low)| (high * 16 + low) as u8)
-            }
-            byte => byte,
-        });
-    }
-    String::from_utf8_lossy(&text).into_owned()
 }

@@ -22,6 +22,9 @@ use crate::sync::RwLock;
 /// request looks it up.
 type GroupNodes = SmallVec<(PeerId, Node), 1>;
 
+/// The number of stopped nodes that a runtime remembers.
+const MAX_STOPPED_NODES: usize = 4096;
+
 /// The registry of the nodes in one [`Runtime`](crate::Runtime).
 ///
 /// Unlike SOFAJRaft's `NodeManager`, it is not a process-wide singleton.
@@ -31,6 +34,8 @@ pub struct NodeManager {
     /// The summed counters of the removed nodes of each address. Without them, a sum over all
     /// groups would decrease when a group stops. Locked after `nodes`.
     removed_counters: RwLock<BTreeMap<Endpoint, NodeMetrics>>,
+    /// The nodes that were removed, so that a late request learns why. Locked after `nodes`.
+    stopped: RwLock<BTreeSet<(GroupId, PeerId)>>,
     recorder_budget: Arc<RecorderBudget>,
     /// Serves snapshot files to other nodes.
     pub(crate) files: Arc<FileService>,
@@ -82,6 +87,7 @@ impl NodeManager {
         if let Some(position) = group.iter().position(|(id, _)| id == node.id()) {
             group.remove(position);
             self.recorder_budget.remove_one();
+            self.record_stop(node);
             let mut removed = self.removed_counters.write();
             let sums = removed.entry(node.id().endpoint().clone());
             add_counters(sums.or_default(), &metrics);
@@ -91,10 +97,21 @@ impl NodeManager {
         }
     }
 
+    fn record_stop(&self, node: &Node) {
+        let mut stopped = self.stopped.write();
+        if stopped.len() == MAX_STOPPED_NODES {
+            stopped.pop_first();
+        }
+        stopped.insert((node.group().clone(), node.id().clone()));
+    }
+
     /// Returns the error for a request to a node that is not in this runtime. As in SOFAJRaft, its
     /// message depends on the kind of request.
     fn unknown_peer_error(&self, request: &RaftRequest, group: &GroupId, peer: &PeerId) -> Status {
         let text = match request {
+            _ if self.stopped.read().contains(&(group.clone(), peer.clone())) => {
+                format!("node {peer} of group {group} has shut down")
+            }
             RaftRequest::Cli(_) if self.nodes_of(group).is_empty() => {
                 self.unknown_group_message(group)
             }

@@ -32,12 +32,11 @@ impl Node {
         node.with_state(|state| state.add_to_report(now, applied, &mut report));
         report.leader_age_ms = in_millis(now.since(node.view.leader_since()));
         node.metrics.add_to_report(&mut report);
+        report.activity = node.activity();
         report.transfers = node.storage.transfers.report(now);
         if let Some(app_status) = node.app_status.get() {
             app_status.add_to_report(&mut report, node.current_fsm_call(), now);
         }
-        report.warnings.extend_from_slice(&report.app_failures);
-        report.warnings.extend_from_slice(&report.database_problems);
         report
     }
 

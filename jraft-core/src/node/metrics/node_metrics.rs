@@ -10,10 +10,11 @@ use jraft_consensus::health::FsmMethod;
 use jraft_consensus::log_event::LogEvent;
 use jraft_consensus::reason::Reason;
 use jraft_consensus::{NodeMetrics, NodeReport, ProposalMetrics, Rejection, Role};
-use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::metrics::{Counter, Histogram, HistogramSnapshot};
+use jraft_spi::{Fault, LogIndex, ProblemKind};
 
+use super::activity::ActivityMeter;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
 
@@ -23,6 +24,7 @@ pub(crate) struct NodeCounters {
     pub(in crate::node) iteration: IterationMetrics,
     pub(in crate::node) fsm: FsmMetrics,
     pub(in crate::node) callers: CallerMetrics,
+    pub(super) activity: ActivityMeter,
     /// A description of how the members' states differed in the last comparison of their hashes, or
     /// `None` if they did not. State hashes are compared only in groups whose members forward
     /// commands to the leader.
@@ -284,6 +286,7 @@ impl NodeCounters {
             iteration: IterationMetrics::default(),
             fsm: FsmMetrics::default(),
             callers: CallerMetrics::default(),
+            activity: ActivityMeter::default(),
             state_divergence: Mutex::default(),
         }
     }
@@ -310,11 +313,8 @@ impl NodeCounters {
     pub(in crate::node) fn add_to_report(&self, report: &mut NodeReport) {
         // Every member knows the result of the state hash comparison, but only the leader reports
         // it.
-        let difference = self.state_divergence.lock().clone();
-        if report.status.is_leader() && difference.is_some() {
-            report.state_divergence = difference;
-        }
-        report.warnings.extend(report.state_divergence.clone());
+        let difference = self.state_divergence.lock().clone().filter(|_| report.status.is_leader());
+        report.faults.extend(difference.map(|detail| Fault::new(ProblemKind::Diverged, detail)));
     }
 
     /// Counts a command of a forwarding group that is rejected after all retries.

@@ -144,6 +144,9 @@ impl BackupProcessor {
             BackupStep::Read { group, offset } => Box::pin(session.read(group, offset)),
             BackupStep::Finish(group) => {
                 session.groups.lock().remove(&group);
+                if let Some((node, _)) = session.nodes.get(&group) {
+                    node.inner().record_backup();
+                }
                 ready(Ok(Bytes::new()))
             }
             BackupStep::Renew => ready(Ok(Bytes::new())),

@@ -34,12 +34,14 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
 
 #[cfg(all(test, not(feature = "shuttle")))]
 mod tests {
-    use jraft_spi::{HistoryId, LogId, LogIndex, Term};
+    use jraft_spi::{Fault, HistoryId, LogId, LogIndex, ProblemKind, Term};
+    use serde::Deserialize;
 
     use jraft_consensus::NodeStatus;
     use jraft_consensus::health::report::new_report;
 
     use super::*;
+    use crate::service::admin::reports::Page;
     use jraft_consensus::{Check, NodeReport, PeerReport, ReplicationState};
     use jraft_consensus::{Halted, Role, SnapshotProgress};
 
@@ -65,6 +67,38 @@ mod tests {
         report.peers.insert("b:1".parse().unwrap(), peer);
         report.failed_checks.insert(Check::Disk, "full".to_owned());
         assert_eq!(round_trip(&report), Ok(report.clone()));
+    }
+
+    #[test]
+    fn page_has_the_fields_that_the_first_release_requires() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct OldReport {
+            status: NodeStatus,
+            warnings: Vec<String>,
+            app_failures: Vec<String>,
+            are_commands_blocked: bool,
+        }
+        #[derive(Deserialize)]
+        struct OldPage {
+            nodes: Vec<(OldReport, Option<()>)>,
+        }
+        let mut report = new_report(NodeStatus::new("g".parse().unwrap(), "a:1".parse().unwrap()));
+        report.faults.push(Fault::new(ProblemKind::Overloaded, "busy"));
+        report.faults.push(Fault::blocking(ProblemKind::MigrationFailed, "no table"));
+        let page = Page { nodes: vec![(report.clone(), None)], ..Page::default() };
+        let body = encode("x", &page).unwrap().body;
+        assert_eq!(decode::<Page>(&body).unwrap().nodes, page.nodes);
+
+        let (old, _) = decode::<OldPage>(&body).unwrap().nodes.remove(0);
+        assert!(old.warnings == ["busy", "no table"] && old.app_failures == ["no table"]);
+        assert!(old.are_commands_blocked);
+        let decoded: NodeReport = decode(&encode("x", &old).unwrap().body).unwrap();
+        assert_eq!((decoded.status, decoded.protocol_version), (report.status, 1));
+    }
+
+    #[test]
+    fn kind_of_newer_release_is_unknown() {
+        assert_eq!(decode(&encode("x", &"new_kind").unwrap().body), Ok(ProblemKind::Unknown));
     }
 
     #[test]

@@ -53,10 +53,14 @@ pub(super) fn find_node(
 }
 
 /// Converts an RPC error to a status. An error returned by the remote node keeps its status. A
-/// transport error becomes `EHOSTDOWN` if the request was not sent, and otherwise `ETIMEDOUT`.
+/// transport error becomes `ETIMEDOUT` if the request may have been sent. Otherwise it becomes
+/// `EACCES` if a certificate is missing or rejected, and else `EHOSTDOWN`.
 pub(crate) fn rpc_status(error: RpcError) -> Status {
     match error {
         RpcError::Remote(status) => status,
+        RpcError::Certificate { maybe_sent: false, .. } => {
+            Status::new(RaftError::EACCES, error.to_string())
+        }
         _ if error.is_not_sent() => Status::new(RaftError::EHOSTDOWN, error.to_string()),
         _ => Status::new(RaftError::ETIMEDOUT, error.to_string()),
     }

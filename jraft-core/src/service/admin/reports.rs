@@ -7,8 +7,8 @@ use std::sync::Arc;
 use jraft_consensus::{NodeMetrics, NodeReport};
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
-use jraft_spi::{GroupId, PeerId, Status};
-use serde::{Deserialize, Serialize};
+use jraft_spi::{GroupId, PeerId, ProblemKind, Status};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::codec::{MAX_BODY_BYTES, MAX_REQUEST_BYTES, decode, encode};
 use crate::node::Node;
@@ -39,11 +39,45 @@ pub(crate) struct PageRequest {
 pub(crate) struct Page {
     /// The metrics are several times as large as a report, so they are included only if the
     /// request selects a group, or if the port has a single node.
+    #[serde(serialize_with = "serialize_nodes")]
     pub(crate) nodes: Vec<(NodeReport, Option<NodeMetrics>)>,
     pub(crate) has_more: bool,
     /// The number of selected nodes that no page lists, because they have `disable_cli`.
     pub(crate) hidden: usize,
     pub(crate) process: ProcessReport,
+}
+
+/// A report with the fields from which the members and tools of 00c3e06d read its faults.
+#[derive(Serialize)]
+struct SentReport<'a> {
+    #[serde(flatten)]
+    report: &'a NodeReport,
+    warnings: Vec<&'a str>,
+    app_failures: Vec<&'a str>,
+    are_commands_blocked: bool,
+    state_divergence: Option<&'a str>,
+}
+
+impl<'a> SentReport<'a> {
+    fn new(report: &'a NodeReport) -> Self {
+        use ProblemKind::{AppFailure, Diverged, MigrationFailed};
+        let faults = report.faults.iter();
+        let of_app = faults.clone().filter(|it| matches!(it.kind, MigrationFailed | AppFailure));
+        Self {
+            report,
+            warnings: faults.map(|fault| &*fault.detail).collect(),
+            are_commands_blocked: of_app.clone().any(|fault| fault.blocks_commands),
+            app_failures: of_app.map(|fault| &*fault.detail).collect(),
+            state_divergence: report.faults_of(Diverged).next().map(|fault| &*fault.detail),
+        }
+    }
+}
+
+fn serialize_nodes<S: Serializer>(
+    nodes: &[(NodeReport, Option<NodeMetrics>)],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(nodes.iter().map(|(report, metrics)| (SentReport::new(report), metrics)))
 }
 
 pub(in crate::service) type ReadProcess = Arc<dyn Fn() -> ProcessReport + Send + Sync>;
@@ -118,9 +152,8 @@ impl PortNodes {
 
 /// Truncates the texts that can quote input, so that one report cannot exceed a page.
 fn shorten(mut report: NodeReport) -> NodeReport {
-    let texts = report.warnings.iter_mut().chain(report.failed_checks.values_mut());
-    let texts = texts.chain(&mut report.app_failures).chain(&mut report.database_problems);
-    for text in texts.chain(&mut report.state_divergence) {
+    let details = report.faults.iter_mut().map(|fault| &mut fault.detail);
+    for text in details.chain(report.failed_checks.values_mut()) {
         if text.len() > MAX_TEXT_BYTES {
             *text = truncated(text);
         }

@@ -11,6 +11,7 @@ use jraft_spi::{Endpoint, GroupId};
 use super::{Inner, Runtime};
 use crate::service::admin::reports::ReadProcess;
 use crate::status::inventory::Inventory;
+use crate::status::overview::Overview;
 use crate::status::process::ProcessReport;
 
 type Callback<T> = Arc<dyn Fn() -> T + Send + Sync>;
@@ -27,7 +28,7 @@ pub(crate) struct CustomMonitoring {
 /// Lets the status port show a sharded cluster instead of a list of groups.
 pub trait ClusterMonitor: Send + Sync {
     /// Assesses the cluster, unless that was done recently. This also updates its metrics.
-    fn view(&self) -> BoxFuture<'_, Arc<dyn ClusterView>>;
+    fn overview(&self) -> BoxFuture<'_, ClusterOverview>;
 
     /// Returns what distinguishes the cluster from others with its name, once this machine has
     /// joined it.
@@ -44,15 +45,18 @@ pub trait ClusterMonitor: Send + Sync {
 }
 
 /// The state of a sharded cluster at one moment.
-pub trait ClusterView: Send + Sync {
-    /// Returns the title of the page, as plain text.
-    fn title(&self) -> String;
-
-    /// Returns the HTML of the page's main element.
-    fn html(&self) -> String;
-
-    /// Returns the response to `/status.json`.
-    fn json(&self) -> String;
+#[derive(Debug)]
+pub struct ClusterOverview {
+    /// What a cluster has in common with other groups.
+    pub overview: Overview,
+    /// The name of the cluster.
+    pub name: String,
+    /// The machine that has collected the state, unless `jraft-admin` has.
+    pub observer: Option<Endpoint>,
+    /// The HTML of the sections that replace the tables of processes and groups.
+    pub sections: String,
+    /// The field `cluster` of `/status.json`.
+    pub details: serde_json::Value,
 }
 
 #[derive(Clone)]
@@ -91,7 +95,7 @@ impl Runtime {
         let env = self.env();
         let now = env.clock.now();
         let nodes = self.nodes();
-        let stalls = nodes.iter().map(|node| node.inner().storage.log.metrics.stall_time(now));
+        let logs = || nodes.iter().map(|node| &node.inner().storage.log.metrics);
         let valid_for =
             |expiry: u64| Duration::from_secs(expiry.saturating_sub(env.wall_ms() / 1000));
         let is_machine = self.inner.monitoring.lock().cluster.is_some();
@@ -101,7 +105,8 @@ impl Runtime {
             certificate_lifetime: self.inner.net.certificate_lifetime(),
             openness: self.inner.net.openness(),
             secret_ids: self.inner.net.secret_ids(),
-            disk_stall: stalls.max().unwrap_or_default(),
+            disk_stall: logs().map(|log| log.stall_time(now)).max().unwrap_or_default(),
+            slow_fsync: logs().filter_map(|log| log.slow_sync_time(now)).max(),
         }
     }
 

@@ -12,6 +12,12 @@ use crate::sync::Mutex;
 
 /// Minimum time between two flight recorder dumps by the groups that share a log.
 const MIN_DUMP_INTERVAL: Duration = Duration::from_secs(60);
+/// The duration from which an fsync is slow, as in the alert `JraftFsyncSlow`.
+const SLOW_SYNC_TIME: Duration = Duration::from_millis(100);
+/// Even a good disk has single slow fsyncs, for example after a large write.
+const MIN_SLOW_SYNCS: u32 = 3;
+/// For how long an idle disk still counts as slow.
+const SLOW_SYNC_MEMORY: Duration = Duration::from_secs(60);
 
 /// Counts of the written entries and bytes, fsync latencies, and disk stall time.
 #[derive(Default)]
@@ -28,6 +34,8 @@ pub(crate) struct LogCounters {
     unsynced_since: Gauge,
     /// Start time of the oldest write that the fsync in flight covers; 0 if there is none.
     syncing_since: Gauge,
+    /// The latest fsyncs, if they were slow.
+    slow_syncs: Mutex<SlowSyncs>,
     /// The data directory of the log, if it has one. Labels these metrics.
     pub(crate) directory: OnceLock<String>,
     /// The size of the databases of its groups, and the free space on their disk.
@@ -37,6 +45,14 @@ pub(crate) struct LogCounters {
     pub(crate) reusable_bytes: Gauge,
     /// When a group last requested a dump of its flight recorder.
     last_dump: Mutex<Option<MonoTime>>,
+}
+
+/// Consecutive fsyncs that have each taken at least [`SLOW_SYNC_TIME`].
+#[derive(Clone, Copy, Default)]
+struct SlowSyncs {
+    count: u32,
+    last_duration: Duration,
+    last_ended_at: MonoTime,
 }
 
 /// The start time of an fsync.
@@ -68,11 +84,26 @@ impl LogCounters {
     /// Records the end of an fsync. `has_meta` is set if it has persisted the metadata of a group.
     pub(super) fn end_sync(&self, start: SyncStart, has_meta: bool, clock: &dyn Clock) {
         self.syncing_since.set(0);
-        let duration = clock.now().since(start.0);
+        let now = clock.now();
+        let duration = now.since(start.0);
+        self.track_slow_syncs(duration, now);
         self.sync.record(duration, /* count */ 1);
         if has_meta {
             self.meta_fsync.record(duration, /* count */ 1);
         }
+    }
+
+    fn track_slow_syncs(&self, duration: Duration, now: MonoTime) {
+        let mut slow = self.slow_syncs.lock();
+        let count = if duration >= SLOW_SYNC_TIME { slow.count.saturating_add(1) } else { 0 };
+        *slow = SlowSyncs { count, last_duration: duration, last_ended_at: now };
+    }
+
+    /// Returns how long the last fsync took, if the disk is slow.
+    pub(crate) fn slow_sync_time(&self, now: MonoTime) -> Option<Duration> {
+        let SlowSyncs { count, last_duration, last_ended_at } = *self.slow_syncs.lock();
+        let is_recent = now.since(last_ended_at) < SLOW_SYNC_MEMORY;
+        (count >= MIN_SLOW_SYNCS && is_recent).then_some(last_duration)
     }
 
     /// Returns whether a group may dump its flight recorder now, and if so records the dump. Each
@@ -109,6 +140,20 @@ impl LogCounters {
 #[cfg(all(test, not(feature = "shuttle")))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn disk_is_slow_while_its_latest_fsyncs_are() {
+        let metrics = LogCounters::default();
+        let at = |second: u64| MonoTime::from_nanos(second * 1_000_000_000);
+        let is_slow_after = |millis| {
+            metrics.track_slow_syncs(Duration::from_millis(millis), at(1));
+            metrics.slow_sync_time(at(1)).is_some()
+        };
+        let results = [900, 900, 1, 100, 100, 300].map(is_slow_after);
+        assert_eq!(results, [false, false, false, false, false, true]);
+        assert_eq!(metrics.slow_sync_time(at(60)), Some(Duration::from_millis(300)));
+        assert_eq!(metrics.slow_sync_time(at(61)), None);
+    }
 
     #[test]
     fn allows_one_dump_per_minute() {

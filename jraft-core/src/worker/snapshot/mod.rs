@@ -179,9 +179,14 @@ impl SnapshotThread {
     /// Returns `None` until a database has been measured.
     pub(crate) fn state_bytes(&self) -> Option<u64> {
         if self.database_disk.get().is_some() {
-            return *self.database_bytes.lock();
+            return self.database_bytes();
         }
         Some(self.newest().map_or(0, |snapshot| snapshot.table().bytes()))
+    }
+
+    /// Returns the size of the database, if there is one and it has been measured.
+    pub(crate) fn database_bytes(&self) -> Option<u64> {
+        *self.database_bytes.lock()
     }
 
     /// Returns whether this download was cancelled or the worker is closed.

@@ -6,40 +6,38 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jraft_core::PeerId;
-use jraft_core::internal::health::{self, GroupHealth, format_bytes};
+use jraft_core::internal::health::{format_bytes, set_problems, unreported_group};
 use jraft_core::members::Endpoint;
-use jraft_core::status::{NodeReport, ProblemKind, Verdict};
+use jraft_core::status::{Finding, GroupHealth, NodeReport, ProblemKind, Verdict};
+use jraft_core::{Configuration, PeerId};
 
-use super::problem::Finding;
 use crate::admin::readdress::plan_completion;
 use crate::admin::survey::Survey;
-use crate::error::list;
+use crate::error::{Error, list};
 use crate::links::BrokenLinks;
 use crate::placement::{Assignment, Group, Origin, Placement, Space};
 use crate::protocol::{ReplicaState, Report};
 
-impl From<health::Problem> for Finding {
-    fn from(problem: health::Problem) -> Self {
-        let health::Problem { kind, severity, process, cause, detail } = problem;
-        // Only the cause says what the leader has observed of a member.
-        let detail =
-            if detail.is_empty() && kind == ProblemKind::NotReady { cause } else { detail };
-        Self { machine: process, ..Self::new(kind, severity, detail) }
-    }
+/// Returns the faults of all machines. A broken link is one of the machine that probably causes it.
+pub(super) fn of_machines(survey: &Survey, links: &BrokenLinks<'_>) -> Vec<Finding> {
+    let of_link = |machine| {
+        Finding::of_process(ProblemKind::BrokenLink, machine).details(links.describe(machine))
+    };
+    let own = survey.placement.machines.keys().flat_map(|address| of_machine(survey, address));
+    links.suspects().into_iter().map(of_link).chain(own).collect()
 }
 
-pub(super) fn of_machine(survey: &Survey, address: &Endpoint) -> Vec<Finding> {
+fn of_machine(survey: &Survey, address: &Endpoint) -> Vec<Finding> {
     let report = match &survey.machines[address] {
         Ok(report) => report,
-        Err(error) => return vec![of_unreachable(survey, address, &error.to_string())],
+        Err(error) => return vec![of_unreachable(survey, address, error)],
     };
     let process = survey.inventory.process_reports.get(address).cloned().unwrap_or_default();
-    let stall = process.disk_problem(address).map(Finding::from);
+    let stall = process.disk_problem(address);
     let fault = stall.or_else(|| own_fault(report));
 
     let mut findings = Vec::from_iter(fault);
-    findings.extend(process.certificate_problem(address).map(Finding::from));
+    findings.extend(process.certificate_problem(address));
     for (group, state) in &report.replicas {
         let error = report.health.problems.get(group);
         // A move cannot finish while one of its machines is unreachable, which is reported already.
@@ -47,77 +45,96 @@ pub(super) fn of_machine(survey: &Survey, address: &Endpoint) -> Vec<Finding> {
         if *state == ReplicaState::Failed
             || (error.is_some() && hosts.all(|host| !report.health.down.contains(host)))
         {
-            let finding = Finding::of_machine(
-                ProblemKind::Blocked,
-                address,
-                error.cloned().unwrap_or_default(),
-            );
-            findings.push(Finding { group: Some(*group), ..finding });
+            let mut finding = Finding::of_process(ProblemKind::Blocked, address).details(error);
+            finding.group = Some(survey.placement.group_name(*group));
+            findings.push(finding);
         }
     }
     findings
 }
 
 /// Distinguishes a machine that is down from one that only this host does not reach.
-fn of_unreachable(survey: &Survey, address: &Endpoint, error: &str) -> Finding {
+fn of_unreachable(survey: &Survey, address: &Endpoint, error: &Error) -> Finding {
     let reports = survey.machines.values().flatten();
     let witnesses =
         reports.filter(|report| report.version.is_some() && !report.health.down.contains(address));
     let witnesses = list(witnesses.map(|report| &report.address));
     if witnesses.is_empty() {
-        return Finding::of_machine(ProblemKind::Down, address, error);
+        return of_silent(address, error);
     }
     let detail = format!("it responds to {witnesses}, but not to this host: {error}");
-    Finding::of_machine(ProblemKind::BrokenLink, address, detail)
+    Finding::of_process(ProblemKind::BrokenLink, address).detail(detail)
+}
+
+/// Distinguishes a machine that is down from one with other credentials.
+pub(super) fn of_silent(address: &Endpoint, error: &Error) -> Finding {
+    let is_denied = matches!(error, Error::AccessDenied(_));
+    let kind = if is_denied { ProblemKind::AccessDenied } else { ProblemKind::Down };
+    Finding::of_process(kind, address).detail(error)
 }
 
 fn own_fault(Report { address, version, health, .. }: &Report) -> Option<Finding> {
-    let (kind, detail) = if health.is_low_on_space {
+    let finding = |kind| Finding::of_process(kind, address);
+    if health.is_low_on_space {
         let free = health.disk_usage.map(|usage| format_bytes(usage.free_bytes));
-        (
-            ProblemKind::LowOnSpace,
-            free.map(|free| format!("{address} has {free} free")).unwrap_or_default(),
-        )
+        Some(finding(ProblemKind::LowOnSpace).details(free.map(|free| format!("{free} are free"))))
     } else if let Some(error) = &health.disk_error {
-        (ProblemKind::DiskUnwritable, error.clone())
+        Some(finding(ProblemKind::DiskUnwritable).detail(error))
     } else if health.is_slow() {
         let percent = health.paused_percent;
-        (
-            ProblemKind::Slow,
-            format!("{address} was paused or short of CPU for {percent} % of the last seconds"),
-        )
-    } else if version.is_none() {
-        (ProblemKind::NotRunning, String::new())
+        let detail = format!("it was paused or short of CPU for {percent} % of the last seconds");
+        Some(finding(ProblemKind::Slow).detail(detail))
     } else {
-        return None;
-    };
-    Some(Finding::of_machine(kind, address, detail))
+        version.is_none().then(|| finding(ProblemKind::NotRunning))
+    }
 }
 
 /// Returns one finding for each shard that needs a replica for which no machine has room.
 pub(super) fn of_space(placement: &Placement, space: &Space) -> Vec<Finding> {
     let Some(shortfall) = placement.shortfall(space, /* leaving */ &[]) else { return Vec::new() };
-    let finding = |group: &Group| Finding {
-        group: Some(*group),
-        ..Finding::new(ProblemKind::NoRoom, Verdict::AtRisk, shortfall.to_string())
+    let finding = |group: &Group| {
+        let mut finding = Finding::new(ProblemKind::NoRoom, Verdict::AtRisk).detail(&shortfall);
+        finding.group = Some(placement.group_name(*group));
+        finding
     };
     shortfall.groups.iter().map(finding).collect()
 }
 
-/// Returns one finding for each broken link of the machines that probably cause them.
-pub(super) fn of_links(links: &BrokenLinks<'_>) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    for machine in links.suspects() {
-        for detail in links.describe(machine) {
-            findings.push(Finding::of_machine(ProblemKind::BrokenLink, machine, detail));
-        }
+/// Assesses a group as any other, and then applies what the placement and the machines reveal.
+pub(super) fn assess_group(
+    survey: &Survey,
+    links: &BrokenLinks<'_>,
+    group: Group,
+    assignment: &Assignment,
+) -> GroupHealth {
+    let mut health = survey.health(group).unwrap_or_else(|| {
+        let voters = assignment.replicas.iter().cloned().map(PeerId::from).collect();
+        let conf = Configuration::new(voters, /* learners */ Vec::new());
+        let mut health = unreported_group(survey.placement.group_name(group), conf);
+        let outage = Finding::new(ProblemKind::NoLeader, Verdict::Unavailable);
+        health.problems.push(outage.detail("no replica runs"));
+        health
+    });
+    health.label = group.to_string();
+    let problems = of_group(survey, group, assignment, &health);
+    set_problems(&mut health, problems);
+
+    let mut needed = BTreeSet::from_iter(health.critical_voters.iter().map(PeerId::endpoint));
+    if !health.members.is_empty() {
+        needed.extend(needed_for_election(survey, links, &health));
     }
-    findings
+    // The machines that this process does not reach may have a quorum among them.
+    let unseen: Vec<_> = assignment.hosts().filter(|host| !survey.is_up(host)).collect();
+    if 2 * unseen.len() > assignment.replicas.len() {
+        needed.extend(unseen);
+    }
+    health.critical_voters = needed.into_iter().cloned().map(PeerId::from).collect();
+    health
 }
 
 /// Returns the machines without which a group could not elect a leader, because the other voters
 /// are slow or cannot reach each other. Its leader sees neither.
-pub(super) fn needed_for_election<'a>(
+fn needed_for_election<'a>(
     survey: &Survey,
     links: &BrokenLinks<'_>,
     health: &'a GroupHealth,
@@ -139,29 +156,17 @@ pub(super) fn needed_for_election<'a>(
     voters.iter().copied().filter(|voter| !can_elect_without(Some(voter))).collect()
 }
 
-/// `health` is `None` if no replica of the group runs.
-pub(super) fn of_group(
+fn of_group(
     survey: &Survey,
     group: Group,
     assignment: &Assignment,
-    health: Option<&GroupHealth>,
+    health: &GroupHealth,
 ) -> Vec<Finding> {
     let mut findings = Vec::from_iter(creation_finding(survey, group, assignment));
     if findings.is_empty() {
-        match health {
-            Some(health) => {
-                let problems = health
-                    .problems
-                    .iter()
-                    .filter(|problem| !is_expected(survey, group, assignment, problem));
-                findings.extend(problems.cloned().map(Finding::from));
-            }
-            None => findings.push(Finding::new(
-                ProblemKind::NoLeader,
-                Verdict::Unavailable,
-                "no replica runs",
-            )),
-        }
+        let problems = health.problems.iter().cloned();
+        findings
+            .extend(problems.filter(|problem| !is_expected(survey, group, assignment, problem)));
         findings.extend(
             survey.leader(group).and_then(|leader| spread_finding(&survey.placement, leader)),
         );
@@ -172,7 +177,6 @@ pub(super) fn of_group(
         findings.retain(|finding| finding.kind != ProblemKind::NotReady);
     }
     for finding in &mut findings {
-        finding.group = Some(group);
         // Calls do not depend on the placement group, but repairs do.
         if group == Group::Placement && finding.severity == Verdict::Unavailable {
             finding.severity = Verdict::AtRisk;
@@ -182,12 +186,7 @@ pub(super) fn of_group(
 }
 
 /// Returns whether a problem is a normal part of a move or a recovery.
-fn is_expected(
-    survey: &Survey,
-    group: Group,
-    assignment: &Assignment,
-    problem: &health::Problem,
-) -> bool {
+fn is_expected(survey: &Survey, group: Group, assignment: &Assignment, problem: &Finding) -> bool {
     match (problem.kind, &problem.process) {
         // A replica from before a recovery keeps the old history ID until it is deleted.
         (ProblemKind::SplitBrain, _) => {
@@ -204,14 +203,14 @@ fn is_expected(
 
 /// Returns why a group is not expected to serve.
 fn creation_finding(survey: &Survey, group: Group, assignment: &Assignment) -> Option<Finding> {
-    let finding = |kind, detail: &str| Some(Finding::new(kind, Verdict::Unavailable, detail));
+    let finding = |kind| Finding::new(kind, Verdict::Unavailable);
     let has_leader = survey.leader(group).is_some();
     if survey.placement.pending_mapping.is_some() && !has_leader {
         let reason = (group == Group::Placement).then(|| plan_completion(survey).err()).flatten();
-        return finding(ProblemKind::AddressChange, &list(reason));
+        return Some(finding(ProblemKind::AddressChange).details(reason));
     }
     let detail = if assignment.is_missing() && survey.placement.restoring.is_none() {
-        return finding(ProblemKind::Missing, "");
+        return Some(finding(ProblemKind::Missing));
     } else if assignment.is_missing() {
         "not restored yet"
     } else if !has_leader && is_creator_gone(survey, assignment) {
@@ -223,7 +222,7 @@ fn creation_finding(survey: &Survey, group: Group, assignment: &Assignment) -> O
     } else {
         return None;
     };
-    finding(ProblemKind::NotCreated, detail)
+    Some(finding(ProblemKind::NotCreated).detail(detail))
 }
 
 /// Returns whether a group is to be bootstrapped by a data directory that no machine reports.
@@ -238,7 +237,7 @@ fn spread_finding(placement: &Placement, leader: &NodeReport) -> Option<Finding>
     let wanted = placement.settings.replicas;
     if count < wanted {
         let detail = format!("only {count} of {wanted} replicas");
-        return Some(Finding::new(ProblemKind::TooFewReplicas, Verdict::AtRisk, detail));
+        return Some(Finding::new(ProblemKind::TooFewReplicas, Verdict::AtRisk).detail(detail));
     }
 
     let voters = leader.status.conf.peers().iter().map(PeerId::endpoint).cloned().collect();
@@ -247,11 +246,8 @@ fn spread_finding(placement: &Placement, leader: &NodeReport) -> Option<Finding>
     let has_other_zone =
         placement.machines.keys().any(|machine| placement.zone(machine) != Some(zone));
     has_other_zone.then(|| {
-        Finding::new(
-            ProblemKind::QuorumInZone,
-            Verdict::AtRisk,
-            format!("zone {zone} holds a quorum"),
-        )
+        Finding::new(ProblemKind::QuorumInZone, Verdict::AtRisk)
+            .detail(format_args!("zone {zone} holds a quorum"))
     })
 }
 
@@ -269,10 +265,10 @@ pub(super) fn remove_consequences(
 ) {
     let mut causes = BTreeMap::<_, BTreeSet<_>>::new();
     for finding in of_machines {
-        causes.entry(&finding.machine).or_default().insert(finding.kind);
+        causes.entry(&finding.process).or_default().insert(finding.kind);
     }
     of_groups.retain(|finding| {
-        let mut causes = causes.get(&finding.machine).into_iter().flatten();
+        let mut causes = causes.get(&finding.process).into_iter().flatten();
         !causes.any(|cause| explains(*cause, finding.kind))
     });
 
@@ -281,12 +277,14 @@ pub(super) fn remove_consequences(
         .iter()
         .chain(of_machines)
         .filter(|finding| finding.kind != ProblemKind::CertificateExpires);
-    let faulty: BTreeSet<Endpoint> = named.filter_map(|finding| finding.machine.clone()).collect();
+    let faulty: BTreeSet<Endpoint> = named.filter_map(|finding| finding.process.clone()).collect();
+    let by_name = placement.groups_by_name();
     for finding in of_groups.iter_mut().filter(|finding| finding.kind == ProblemKind::NoLeader) {
-        let assignment = finding.group.and_then(|group| placement.assignment(group));
+        let assignment =
+            finding.group.as_ref().and_then(|name| placement.assignment(by_name[name]));
         if assignment.is_some_and(|assignment| assignment.hosts().any(|host| faulty.contains(host)))
         {
-            finding.detail.clear();
+            finding.details.clear();
         }
     }
 }
@@ -296,6 +294,6 @@ fn explains(cause: ProblemKind, effect: ProblemKind) -> bool {
     match cause {
         ProblemKind::CertificateExpires => effect == cause,
         ProblemKind::Blocked => effect == ProblemKind::NotRunning,
-        _ => !matches!(effect, ProblemKind::Halted | ProblemKind::NoData),
+        _ => !matches!(effect, ProblemKind::Halted | ProblemKind::NoData | ProblemKind::Database),
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use jraft_core::Runtime;
 use jraft_core::status::{Samples, Verdict};
 
-use super::model::ClusterStatus;
+use super::details::ClusterStatus;
 
 pub(super) struct Gauge {
     pub(super) name: &'static str,
@@ -13,7 +13,7 @@ pub(super) struct Gauge {
     pub(super) read: fn(&ClusterStatus) -> Samples,
 }
 
-pub(super) const GAUGES: [Gauge; 6] = [
+pub(super) const GAUGES: [Gauge; 7] = [
     Gauge {
         name: "cluster_verdict",
         help: "The verdict of `status`: 0 healthy, 1 at risk, 2 unavailable, 3 inconsistent",
@@ -34,6 +34,14 @@ pub(super) const GAUGES: [Gauge; 6] = [
         name: "cluster_groups_moving",
         help: "Number of groups whose replicas are changing",
         read: |status| single(status.moves().count()),
+    },
+    Gauge {
+        name: "cluster_spare_room",
+        help: "1 if the other machines have the space to rebuild the replicas of a lost one",
+        read: |status| {
+            let is_known = !status.groups.is_empty();
+            Samples::gauge(is_known.then(|| f64::from(u8::from(status.has_spare_room))))
+        },
     },
     Gauge {
         name: "cluster_can_restart",

@@ -2,22 +2,20 @@
 //!
 //! | module | topic |
 //! | - | - |
-//! | `model` | the result |
-//! | `assess` | how it is collected and assembled |
-//! | `findings` | what is wrong with each machine and each group |
-//! | `problem` | how findings with one cause are merged and worded |
+//! | `details` | the result, with what a cluster has besides its `Overview` |
+//! | `collect` | how it is collected and assembled |
+//! | `findings`, `warnings` | what only the placement and the machines reveal |
 //! | `monitor`, `page`, `metrics` | the status port |
 
-mod assess;
+mod collect;
+mod details;
 mod findings;
 mod metrics;
-mod model;
 mod monitor;
 mod page;
-mod problem;
+mod warnings;
 
-pub(super) use self::assess::collect;
+pub(super) use self::collect::collect;
+pub use self::details::{ClusterStatus, GroupStatus, MachineStatus};
 pub use self::metrics::describe_metrics;
-pub use self::model::{ClusterStatus, GroupStatus, MachineStatus};
 pub(crate) use self::monitor::Monitor;
-pub use self::problem::Problem;

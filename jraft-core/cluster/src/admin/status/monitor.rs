@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use jraft_core::env::{BoxFuture, MonoTime, SpawnTarget};
 use jraft_core::internal::RuntimeExt;
-use jraft_core::internal::health::{ClusterMonitor, ClusterView};
+use jraft_core::internal::health::{ClusterMonitor, ClusterOverview};
 use jraft_core::members::Endpoint;
 use jraft_core::status::{Samples, Verdict};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::assess::collect;
+use super::collect::collect;
+use super::details::ClusterStatus;
 use super::metrics::{GAUGES, Gauge};
-use super::model::ClusterStatus;
 use super::page;
 use crate::directory::Directory;
 
@@ -34,8 +34,6 @@ pub(crate) struct Monitor {
 
 struct View {
     status: ClusterStatus,
-    /// The machine that has collected it, unless `jraft-admin` has.
-    observer: Option<Endpoint>,
     collected_at: MonoTime,
 }
 
@@ -81,28 +79,34 @@ impl Monitor {
     }
 
     async fn collect_view(&self) -> Arc<View> {
-        let status = collect(&self.directory).await.unwrap_or_else(|error| ClusterStatus {
-            verdict: Verdict::Unavailable,
-            summary: format!("The status is unknown: {error}."),
-            ..ClusterStatus::default()
+        let status = collect(&self.directory).await.unwrap_or_else(|error| {
+            let mut unknown = ClusterStatus::default();
+            unknown.overview.verdict = Verdict::Unavailable;
+            unknown.overview.summary = format!("The status is unknown: {error}.");
+            unknown
         });
-        let observer = self.directory.me().cloned();
-        let view =
-            Arc::new(View { status, observer, collected_at: self.directory.env.clock.now() });
+        let view = Arc::new(View { status, collected_at: self.directory.env.clock.now() });
         *self.latest.lock() = Some(Arc::clone(&view));
         view
     }
 }
 
 impl ClusterMonitor for Monitor {
-    fn view(&self) -> BoxFuture<'_, Arc<dyn ClusterView>> {
+    fn overview(&self) -> BoxFuture<'_, ClusterOverview> {
         Box::pin(async move {
             let _permit = self.collector.acquire().await;
-            let view: Arc<dyn ClusterView> = match self.recent_view() {
+            let view = match self.recent_view() {
                 Some(view) => view,
                 None => self.collect_view().await,
             };
-            view
+            let status = &view.status;
+            ClusterOverview {
+                overview: status.overview.clone(),
+                name: status.name.clone(),
+                observer: self.directory.me().cloned(),
+                sections: page::sections(status).into_string(),
+                details: serde_json::json!(status.details()),
+            }
         })
     }
 
@@ -124,19 +128,5 @@ impl ClusterMonitor for Monitor {
             let _permit = self.collector.acquire().await;
             self.collect_view().await.status.restart_problems(/* machine */ None)
         })
-    }
-}
-
-impl ClusterView for View {
-    fn title(&self) -> String {
-        format!("{} · {}", self.status.verdict, self.status.name)
-    }
-
-    fn html(&self) -> String {
-        page::render(&self.status, self.observer.as_ref()).into_string()
-    }
-
-    fn json(&self) -> String {
-        serde_json::to_string(&self.status).expect("a status has no map keys") + "\n"
     }
 }

@@ -1,4 +1,4 @@
-//! Renders a status as the main element of the status page. `jraft-core` has its style sheet.
+//! Renders the sections that a cluster adds to the status page. `jraft-core` has their style sheet.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -7,8 +7,7 @@ use jraft_core::members::Endpoint;
 use jraft_core::status::Verdict;
 use maud::{Markup, html};
 
-use super::model::{ClusterStatus, GroupStatus, MachineStatus};
-use super::problem::Problem;
+use super::details::{ClusterStatus, GroupStatus, MachineStatus};
 use crate::error::list;
 use crate::protocol::{DiskUsage, Event};
 
@@ -20,81 +19,12 @@ const MAX_LISTED_EVENTS: usize = 12;
 const MAX_TIME_MS: u64 = 253_402_300_799_000;
 
 /// Each section exists even if it is empty, so that a refresh leaves the others in place.
-pub(super) fn render(status: &ClusterStatus, observer: Option<&Endpoint>) -> Markup {
-    let is_created = !status.groups.is_empty();
+pub(super) fn sections(status: &ClusterStatus) -> Markup {
     html! {
-        h1 { (status.name) @if let Some(observer) = observer { " " small { "as seen from " (observer) } } }
-        p #summary aria-live="polite" class=(status.verdict.name()) {
-            strong { (status.verdict) "." } " " (status.summary)
-        }
-        section { @if is_created { (totals(status)) } }
-        section #problems { (problems(status)) }
         section #machines { (machines(&status.machines)) }
-        section #shards { @if is_created { (shards(status)) } }
-        section #transfers { (status.transfer_table()) }
+        section #shards { @if !status.groups.is_empty() { (shards(status)) } }
         section #moves { (moves(status)) }
         section #events { (events(&status.events)) }
-    }
-}
-
-fn totals(status: &ClusterStatus) -> Markup {
-    let count = |name: &str, verdict: Verdict| {
-        let count = status.count_shards(verdict);
-        html! { div { dt { (name) } dd class=[(count > 0).then(|| verdict.name())] { (count) } } }
-    };
-    let up = status.machines.iter().filter(|machine| machine.is_up).count();
-    let disks = status.machines.iter().filter_map(|machine| machine.disk);
-    let data_bytes = disks.map(|disk| disk.data_bytes).fold(0, u64::saturating_add);
-    let can_restart = status.restart_problems(/* machine */ None).is_empty();
-    html! {
-        dl.numbers {
-            div {
-                dt { "Machines up" }
-                dd.at_risk[up < status.machines.len()] { (up) " of " (status.machines.len()) }
-            }
-            (count("Healthy shards", Verdict::Healthy))
-            (count("Shards at risk", Verdict::AtRisk))
-            (count("Unavailable shards", Verdict::Unavailable))
-            div { dt { "Data on disk" } dd { (format_bytes(data_bytes)) } }
-            div {
-                dt { "Safe to restart one" }
-                dd.at_risk[!can_restart] { @if can_restart { "Yes" } @else { "No" } }
-            }
-        }
-    }
-}
-
-fn problems(status: &ClusterStatus) -> Markup {
-    html! {
-        @if !status.problems.is_empty() || !status.warnings.is_empty() {
-            h2 { @if status.problems.is_empty() { "Warnings" } @else { "Problems" } }
-            ul.card {
-                @for listed in &status.problems { (problem(listed)) }
-                @for warning in &status.warnings {
-                    li { span.label { "Warning" } " " (with_code(warning)) }
-                }
-            }
-        }
-    }
-}
-
-fn problem(problem: &Problem) -> Markup {
-    html! {
-        li data-kind=(problem.kind.name()) {
-            span.label.(problem.severity.name()) { (problem.severity) }
-            " " strong { (problem.summary) }
-            @for detail in &problem.details { p.muted { (detail) } }
-            p { (with_code(problem.advice)) }
-        }
-    }
-}
-
-/// Renders the parts of `text` that are between backticks as code.
-fn with_code(text: &str) -> Markup {
-    html! {
-        @for (position, part) in text.split('`').enumerate() {
-            @if position % 2 == 1 { code { (part) } } @else { (part) }
-        }
     }
 }
 

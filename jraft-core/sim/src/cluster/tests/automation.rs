@@ -98,7 +98,7 @@ fn status_reports_outage_while_quorum_of_disks_hangs() {
         assert!(world.outages.checked > 0);
 
         let mut status = world.status()?;
-        status.verdict = Verdict::AtRisk;
+        status.overview.verdict = Verdict::AtRisk;
         let violation = world.outages.check(&status, world.now()).unwrap_err();
         assert!(violation.starts_with("truthful_status"), "{violation}");
         Ok(())

@@ -349,9 +349,9 @@ impl Operator {
             && !self.world.run_until(deadline, |_| condition(&self.cluster))
             && executor.violation().is_none()
         {
-            let warnings = |node| Some(self.cluster.node(node)?.report().warnings);
-            let warnings: Vec<_> = self.nodes().map(warnings).collect();
-            executor.fail(format!("restore: timed out waiting until {description}: {warnings:?}"));
+            let faults = |node| Some(self.cluster.node(node)?.report().faults);
+            let faults: Vec<_> = self.nodes().map(faults).collect();
+            executor.fail(format!("restore: timed out waiting until {description}: {faults:?}"));
         }
     }
 }
@@ -367,8 +367,8 @@ fn replicates_to(cluster: &Cluster, leader: usize, node: usize) -> bool {
 
 /// Returns whether the node reports that its data cannot be used, and what to do about it.
 fn reports_remedy(node: &Node) -> bool {
-    let warnings = node.report().warnings.concat();
-    warnings.contains("discard its data for this group") || warnings.contains("log-divergence.md")
+    let faults = format!("{:?}", node.report().faults);
+    faults.contains("discard its data for this group") || faults.contains("divergence.md")
 }
 
 #[cfg(test)]

@@ -105,11 +105,11 @@ async fn member_state<S: Database, const RELEASE: u8>(
 ) -> Result<MemberState, Rejection> {
     let totals = handle.read_local(|db: &S::View| Totals::decode(S::last(db)?)).await?;
     let failed = |error| Rejection::Failed(Status::new(RaftError::EIO, format!("{error}")));
-    let warnings = handle.node().report().warnings;
+    let faults = handle.node().report().faults;
     Ok(MemberState {
         totals: totals.map_err(failed)?,
         version: handle.common_version(),
         is_leader: handle.node().is_leader(),
-        reports_migration: warnings.iter().any(|text| text.contains(app::MIGRATION_MESSAGE)),
+        reports_migration: faults.iter().any(|fault| fault.detail.contains(app::MIGRATION_MESSAGE)),
     })
 }

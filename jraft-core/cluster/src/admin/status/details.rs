@@ -1,56 +1,74 @@
 //! The state of a cluster, as plain data.
 
 use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::time::Duration;
 
 use jraft_core::GroupId;
-use jraft_core::internal::health::{TransferTable, format_seconds};
+use jraft_core::internal::health::format_seconds;
 use jraft_core::members::Endpoint;
-use jraft_core::status::{ProblemKind, ProtocolState, TransferReport, Verdict};
-use serde::Serialize;
+use jraft_core::status::{Overview, ProblemKind, TransferReport, Verdict};
+use serde::{Serialize, Serializer};
 
-use super::problem::Problem;
 use crate::placement::{Group, Settings};
 use crate::protocol::{DiskUsage, Event};
 
 /// The result of [`Admin::status`](crate::admin::Admin::status).
-#[derive(Clone, Debug, Default, Serialize)]
+///
+/// It dereferences to its [`overview`](Self::overview), so `status.verdict` and `status.problems`
+/// work. It serializes as that overview, with its other fields in the field `cluster`.
+#[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ClusterStatus {
-    /// The severity of the worst problem.
-    pub verdict: Verdict,
-    /// One or two sentences that count the affected shards and machines.
-    pub summary: String,
+    /// The verdict, the problems and the versions, as any groups have them.
+    pub overview: Overview,
     /// The name of the cluster.
     pub name: String,
     /// The settings of the cluster.
     pub settings: Settings,
-    /// The highest application version that a shard has reached. No older binary can run.
-    pub active_app_version: u32,
-    /// Whether the shards are migrating to a new version, or are about to.
-    pub is_upgrading: bool,
-    /// Whether some machines run a newer version than the active one, and can still return to it.
-    pub can_roll_back: bool,
-    /// Explains `can_roll_back`, and names the machines for which an upgrade waits.
-    pub rollback: String,
-    /// How far an upgrade of jraft itself has come. `None` while some shard has no leader, and if
-    /// all machines have protocol version 1.
-    pub protocol_versions: Option<ProtocolState>,
     /// Whether no replica is moving, or needs to move and has room to.
     pub is_balanced: bool,
-    /// Each cause once, the most severe first. Empty if the cluster is healthy.
-    pub problems: Vec<Problem>,
-    /// What deserves attention even in a healthy cluster, such as a wrong clock.
-    pub warnings: Vec<String>,
+    /// Whether the other machines have the disk space to rebuild the replicas of those that are
+    /// down, or else of any one machine.
+    pub has_spare_room: bool,
     /// The machines, by address.
     pub machines: Vec<MachineStatus>,
     /// The placement group, and then the shards. Empty until the cluster is created.
     pub groups: Vec<GroupStatus>,
     /// The latest events that one of the machines that have run longest has logged, oldest first.
     pub events: Vec<Event>,
-    /// The machines that would refuse another one after its restart.
-    #[serde(skip)]
-    pub(super) secret_conflicts: Vec<String>,
+}
+
+/// The field `cluster` of the JSON.
+#[derive(Serialize)]
+pub(super) struct Details<'a> {
+    name: &'a str,
+    settings: Settings,
+    is_balanced: bool,
+    has_spare_room: bool,
+    machines: &'a [MachineStatus],
+    groups: &'a [GroupStatus],
+    events: &'a [Event],
+}
+
+impl Deref for ClusterStatus {
+    type Target = Overview;
+
+    fn deref(&self) -> &Overview {
+        &self.overview
+    }
+}
+
+impl Serialize for ClusterStatus {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        #[derive(Serialize)]
+        struct Fields<'a> {
+            #[serde(flatten)]
+            overview: &'a Overview,
+            cluster: Details<'a>,
+        }
+        Fields { overview: &self.overview, cluster: self.details() }.serialize(serializer)
+    }
 }
 
 /// The state of one machine.
@@ -116,9 +134,15 @@ pub struct GroupStatus {
 }
 
 impl ClusterStatus {
+    pub(super) fn details(&self) -> Details<'_> {
+        let Self { settings, is_balanced, has_spare_room, .. } = *self;
+        let Self { name, machines, groups, events, .. } = self;
+        Details { name, settings, is_balanced, has_spare_room, machines, groups, events }
+    }
+
     /// Returns whether everything serves, and the next failure can be survived.
     pub fn is_healthy(&self) -> bool {
-        self.verdict == Verdict::Healthy
+        self.overview.is_healthy()
     }
 
     /// Returns the groups without the placement group.
@@ -136,16 +160,7 @@ impl ClusterStatus {
         self.groups.iter().filter(|group| group.is_moving())
     }
 
-    /// Returns the transfers that `jraft-admin` and the status page list.
-    #[doc(hidden)]
-    pub fn transfer_table(&self) -> TransferTable<'_> {
-        let groups = self.groups.iter().filter(|status| !status.transfers.is_empty());
-        TransferTable::new(
-            groups.map(|status| (&status.name, status.group.to_string(), &*status.transfers)),
-        )
-    }
-
-    /// Describes the settings and the application version, in one sentence each.
+    /// Describes the settings, in one sentence each.
     pub fn describe_settings(&self) -> Vec<String> {
         if self.groups.is_empty() {
             return Vec::new();
@@ -156,40 +171,7 @@ impl ClusterStatus {
             Some(time) => format!("An unhealthy replica is rebuilt after {time}."),
             None => "Unhealthy replicas are not rebuilt automatically.".to_owned(),
         });
-        if self.active_app_version > 1
-            || self.machines.iter().any(|machine| machine.app_version > Some(1))
-        {
-            lines.push(format!(
-                "App version {} is active; {}.",
-                self.active_app_version, self.rollback
-            ));
-        }
-        let upgrade = self.protocol_versions.iter().filter(|versions| versions.is_relevant());
-        lines.extend(upgrade.map(ToString::to_string));
         lines
-    }
-
-    /// Returns why `machine` must not be stopped now, or with `None`, why some machine must not.
-    ///
-    /// This is narrower than the verdict. For example, a failed migration or a halted shard makes
-    /// the cluster unhealthy, but does not keep a fix from being rolled out.
-    pub fn restart_problems(&self, machine: Option<&Endpoint>) -> Vec<String> {
-        if self.machines.is_empty() {
-            return vec![self.summary.clone()];
-        }
-        let mut problems = self.secret_conflicts.clone();
-        for MachineStatus { address, needed_by, is_up, .. } in &self.machines {
-            if needed_by.is_empty() || machine.is_some_and(|machine| machine != address) {
-                continue;
-            }
-            let remark =
-                if *is_up { "" } else { ", which does not respond: if it has stopped, start it" };
-            problems.push(format!(
-                "{} cannot serve without {address}{remark}",
-                Group::abbreviate(needed_by)
-            ));
-        }
-        problems
     }
 }
 

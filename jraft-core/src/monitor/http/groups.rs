@@ -14,9 +14,11 @@ use jraft_spi::{Configuration, Endpoint, GroupId, PeerId};
 
 use crate::admin::CliService;
 use crate::explain::{Diagnosis, Record, explain, explain_no_leader};
-use crate::internal::health::{Inventory, InventoryHealth, Load};
 use crate::node::Node;
 use crate::service::Runtime;
+use crate::status::inventory::Inventory;
+use crate::status::overview::assess;
+use crate::status::{Load, Overview};
 use crate::sync::Mutex;
 
 /// The groups that the status port shows.
@@ -40,7 +42,7 @@ pub(super) struct Groups {
 struct CachedHealth {
     /// When the collection ended.
     collected_at: MonoTime,
-    health: Arc<InventoryHealth>,
+    health: Arc<Overview>,
 }
 
 struct CachedDiagnoses {
@@ -53,13 +55,13 @@ struct CachedDiagnoses {
 pub(super) enum Selection {
     Nothing,
     Group(GroupId),
-    Cluster,
+    AllGroups,
 }
 
 /// The recent load samples of a group.
 #[derive(Default)]
 struct History {
-    baseline: Option<InventoryHealth>,
+    baseline: Option<Overview>,
     samples: VecDeque<Load>,
 }
 
@@ -121,12 +123,12 @@ impl Groups {
     /// Decides what to show for a request that names `group`, or no group.
     pub(super) async fn select(&self, group: Option<&str>) -> Selection {
         let mut ids = self.group_ids();
-        let has_cluster = ids.len() > 1 || !self.seeds().is_empty();
+        let has_many = ids.len() > 1 || !self.seeds().is_empty();
         let group = match group.map(str::parse::<GroupId>) {
-            None if has_cluster => return Selection::Cluster,
+            None if has_many => return Selection::AllGroups,
             None => ids.pop_first(),
             Some(Ok(group)) if ids.contains(&group) => Some(group),
-            Some(Ok(group)) if has_cluster => {
+            Some(Ok(group)) if has_many => {
                 if self.remote_members(&group).is_none() {
                     self.health(/* group */ None).await;
                 }
@@ -159,7 +161,7 @@ impl Groups {
     }
 
     /// Returns the health of `group`, or of all groups.
-    pub(super) async fn health(&self, group: Option<&GroupId>) -> Arc<InventoryHealth> {
+    pub(super) async fn health(&self, group: Option<&GroupId>) -> Arc<Overview> {
         let clock = self.runtime.env().clock;
         let mut cache = self.health.lock().await;
         let now = clock.now();
@@ -172,7 +174,7 @@ impl Groups {
 
         let inventory = self.inventory(group).await;
         let previous = cached.map(|cached| &*cached.health);
-        let health = Arc::new(InventoryHealth::new(&inventory, now, previous));
+        let health = Arc::new(assess(&inventory, previous));
         if group.is_none() {
             let members =
                 health.groups.iter().map(|found| (found.group.clone(), found.conf.clone()));
@@ -187,9 +189,7 @@ impl Groups {
     pub(super) async fn restart_problems(&self) -> Vec<String> {
         let _one_at_a_time = self.health.lock().await;
         let inventory = self.inventory(/* group */ None).await;
-        let now = self.runtime.env().clock.now();
-        InventoryHealth::new(&inventory, now, /* previous */ None)
-            .restart_problems(/* process */ None)
+        assess(&inventory, /* previous */ None).restart_problems(/* process */ None)
     }
 
     async fn inventory(&self, group: Option<&GroupId>) -> Inventory {
@@ -277,11 +277,11 @@ impl Groups {
             if inventory.groups.is_empty() {
                 inventory = self.inventory(Some(&group)).await;
             }
-            let now = self.runtime.env().clock.now();
             let mut histories = self.history.lock();
             let history = histories.entry(group).or_default();
-            let health = InventoryHealth::new(&inventory, now, history.baseline.as_ref());
-            let load = health.groups.first().map(|group| group.load).unwrap_or_default();
+            let health = assess(&inventory, history.baseline.as_ref());
+            let mut load = health.load.clone();
+            load.slow_calls.clear();
             history.samples.push_back(load);
             history.baseline = Some(health);
             if history.samples.len() > MAX_SAMPLES {
