@@ -19,7 +19,7 @@ use super::effect::{
     ChangeResponder, ReadResponder, ReplyTo, Responder, SentRequest, SnapshotEvent,
     SnapshotResponder, TimerKind,
 };
-use super::election::handover::fitness::RoundTrips;
+use super::handover::fitness::RoundTrips;
 use super::health::SlowCall;
 use super::ids::{JobId, Version, WriteId};
 use super::log::LogShare;

@@ -15,8 +15,8 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{Cause, Configuration, ConfigurationEntry, LogIndex, PeerId, PeerMap, Term};
 
 use super::effect::{ChangeResponder, ReadResponder, Responder, Step};
-use super::election::handover::LeaderHandover;
-use super::election::handover::reason::HandoverReason;
+use super::handover::LeaderHandover;
+use super::handover::reason::HandoverReason;
 use super::health::log_hash_check::LogHashCheck;
 use super::health::{PeerHealth, PeerHealthSummary};
 use super::ids::Version;

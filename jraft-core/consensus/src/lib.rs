@@ -71,6 +71,9 @@
 //!
 //! - [`election`] also has SOFAJRaft's election priorities, and an early campaign after the
 //!   leader's process has exited.
+//! - [`handover`] makes a leader transfer its leadership if it cannot serve, or if another voter
+//!   would serve much better.
+//! - [`diagnosis`] explains why a group has no leader, and logs the steps of an election.
 //! - [`admission`] decides which commands the leader appends, and when. In a *forwarding group*,
 //!   members forward their commands to the leader, and admission keeps them in order. It also
 //!   queues commands that the leader must evaluate first, and pauses commands for a backup. It is a
@@ -101,10 +104,12 @@
 
 pub mod admission;
 pub mod completion;
+pub mod diagnosis;
 pub mod dispatch;
 pub mod effect;
 pub mod election;
 pub mod event;
+pub mod handover;
 pub mod health;
 pub mod ids;
 #[cfg(feature = "sim")]

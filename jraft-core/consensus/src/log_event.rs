@@ -11,9 +11,9 @@ use jraft_spi::message::VoteRejection;
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{Cause, Configuration, ConfigurationEntry, LogId, LogIndex, PeerId, Status, Term};
 
-use super::election::handover::reason::HandoverReason;
-use super::election::no_leader::rejection_suffix;
-use super::election::trace::ElectionEvent;
+use super::diagnosis::no_leader::rejection_suffix;
+use super::diagnosis::trace::ElectionEvent;
+use super::handover::reason::HandoverReason;
 use super::health::PeerHealthSummary;
 use super::health::log_hash_check::HashMismatch;
 use super::reason::{Reason, error_suffix};

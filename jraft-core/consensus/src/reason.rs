@@ -14,7 +14,7 @@ use jraft_spi::{
     Cause, Configuration, ConfigurationEntry, LogIndex, NodeId, PeerId, RaftError, Status, Term,
 };
 
-use super::election::handover::reason::HandoverReason;
+use super::handover::reason::HandoverReason;
 use super::recovery::history_id::HistoryMismatch;
 use crate::node_status::Role;
 

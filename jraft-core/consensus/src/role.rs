@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use jraft_spi::{LogId, PeerId, Status, Term};
 
+use super::diagnosis::no_leader::NoLeader;
 use super::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
 use super::election::latency::VoteLatency;
-use super::election::no_leader::NoLeader;
 use super::election::priority::Priority;
 use super::health::PeerHealthSummary;
 use super::log_event::LogEvent;

@@ -2,14 +2,14 @@
 //!
 //! Only a leader sends requests regularly, so it cannot know whether another member has better
 //! links. All nodes of an event loop share one ping per second to each process.
-//! `jraft_consensus::election::handover` uses the results.
+//! `jraft_consensus::handover` uses the results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_consensus::election::handover::fitness::RoundTrips;
 use jraft_consensus::event::Event;
+use jraft_consensus::handover::fitness::RoundTrips;
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::RaftRequest;
 use jraft_spi::rpc::RpcError;

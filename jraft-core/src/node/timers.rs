@@ -12,8 +12,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_consensus::diagnosis::trace::ElectionEvent;
 use jraft_consensus::effect::{TimerAction, TimerKind};
-use jraft_consensus::election::trace::ElectionEvent;
 use jraft_consensus::event::Event;
 use jraft_consensus::setup::Timing;
 use jraft_spi::sim::threshold;

@@ -6,7 +6,7 @@ use jraft_spi::env::MonoTime;
 
 use super::Candidacy;
 use super::latency::VoteLatency;
-use super::no_leader::NoLeader;
+use crate::diagnosis::no_leader::NoLeader;
 use crate::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
 use crate::leadership::{LeaderOnly, Leadership};
 use crate::node_state::NodeState;

@@ -14,9 +14,9 @@ use jraft_spi::rpc::RpcError;
 use jraft_spi::{ConfigurationEntry, LogId, PeerId, Term};
 
 use super::latency::VoteLatency;
-use super::no_leader::{CampaignBlocker, ElectionContext, VoteResult};
-use super::trace::ElectionEvent;
 use super::{Candidacy, PreVoteRound};
+use crate::diagnosis::no_leader::{CampaignBlocker, ElectionContext, VoteResult};
+use crate::diagnosis::trace::ElectionEvent;
 use crate::effect::{Effect, RequestKind, SentRequest, Step, TimerAction, TimerKind};
 use crate::log_event::LogEvent;
 use crate::membership::is_member;

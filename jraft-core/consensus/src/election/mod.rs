@@ -11,11 +11,12 @@
 //! | `become_leader.rs` | entering and leaving the leader role |
 //! | `step_down.rs` | the leader's periodic check of its quorum |
 //! | `transfer.rs`, `successor.rs` | leadership transfer, and the choice of its target |
-//! | `handover/` | when a leader transfers its leadership on its own |
 //! | `priority.rs` | election priorities |
 //! | `early.rs` | campaigning at once when the leader's process has exited |
 //! | `reset_timeout.rs` | changing the election timeout of a running node |
-//! | `no_leader.rs`, `trace.rs` | diagnostics: why there is no leader, and each step of an election |
+//!
+//! [`handover`](crate::handover) decides when a leader transfers its leadership on its own, and
+//! [`diagnosis`](crate::diagnosis) explains elections to the operator.
 //!
 //! # Campaigns
 //!
@@ -76,14 +77,11 @@
 pub(crate) mod become_leader;
 pub(crate) mod campaign;
 pub(crate) mod early;
-pub mod handover;
 pub(crate) mod latency;
-pub(crate) mod no_leader;
 pub(crate) mod priority;
 mod reset_timeout;
 pub(crate) mod step_down;
 pub(crate) mod successor;
-pub mod trace;
 pub(crate) mod transfer;
 pub(crate) mod vote;
 
@@ -93,11 +91,11 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::message::RequestVoteResponse;
 use jraft_spi::{Ballot, ConfigurationEntry, PeerId, Term};
 
-use self::handover::Handover;
 use self::latency::VoteLatency;
-use self::no_leader::NoLeader;
 use self::priority::Priority;
+use super::diagnosis::no_leader::NoLeader;
 use super::effect::SentRequest;
+use super::handover::Handover;
 use super::ids::WriteId;
 use super::peer_reports::PeerReports;
 use super::recovery::incarnation::Incarnations;

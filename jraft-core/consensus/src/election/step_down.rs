@@ -2,7 +2,7 @@
 //! 6.2).
 //!
 //! The transition itself, `step_down`, is in the module `role`. A leader also steps down if its
-//! disk stalls ([`health`](crate::health)), and [hands over](super::handover) for lesser problems.
+//! disk stalls ([`health`](crate::health)), and [hands over](crate::handover) for lesser problems.
 
 use jraft_spi::PeerId;
 use jraft_spi::env::MonoTime;

@@ -35,7 +35,7 @@ impl NodeState {
     ///
     /// Skips voters that are unresponsive, whose last request failed, or that cannot apply entries.
     /// Also skips those with priority 0, unless all voters have priority 0.
-    pub(super) fn possible_successors(&self, now: MonoTime) -> impl Iterator<Item = &Replicator> {
+    pub(crate) fn possible_successors(&self, now: MonoTime) -> impl Iterator<Item = &Replicator> {
         let leadership = self.leadership.required();
         let voters = self.conf.list_peers();
         let all_priority_zero = voters.iter().all(has_priority_zero);
@@ -53,7 +53,7 @@ impl NodeState {
     ///
     /// A voter ranks last if its disk is almost full, or if it cannot campaign until an earlier
     /// lease expires.
-    pub(super) fn best_of<'a>(
+    pub(crate) fn best_of<'a>(
         &self,
         candidates: impl Iterator<Item = &'a Replicator>,
     ) -> Option<&'a Replicator> {
@@ -80,7 +80,7 @@ impl NodeState {
     }
 
     /// Returns the priority that the current configuration lists for `voter`.
-    pub(super) fn priority_of(&self, voter: &PeerId) -> i32 {
+    pub(crate) fn priority_of(&self, voter: &PeerId) -> i32 {
         let mut voters = self.conf.conf.peers().iter().chain(self.conf.old_conf.peers());
         voters.find(|listed| *listed == voter).unwrap_or(voter).priority()
     }

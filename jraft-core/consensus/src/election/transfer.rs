@@ -66,7 +66,7 @@ impl NodeState {
 
     /// Fails unless this node is the leader, and neither a transfer nor a membership change is in
     /// progress.
-    pub(super) fn check_can_transfer(&self) -> Result<(), Reason> {
+    pub(crate) fn check_can_transfer(&self) -> Result<(), Reason> {
         let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
         if leadership.transfer.is_some() {
             return Err(Reason::TransferInProgress);
@@ -181,7 +181,7 @@ impl NodeState {
             && leadership.is_lease_released(successor, &self.conf, now)
     }
 
-    pub(super) fn transfer_mut(&mut self) -> &mut Transfer {
+    pub(crate) fn transfer_mut(&mut self) -> &mut Transfer {
         let transfer = self.leadership.required_mut().transfer.as_mut();
         transfer.expect("a transfer must be in progress")
     }

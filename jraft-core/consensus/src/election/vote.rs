@@ -10,7 +10,7 @@ use jraft_spi::message::{
 };
 use jraft_spi::{LogId, PeerId, Term};
 
-use super::trace::ElectionEvent;
+use crate::diagnosis::trace::ElectionEvent;
 use crate::effect::{ReplyTo, Step};
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;

@@ -3,7 +3,7 @@
 //! Raft assumes that a node either works or has crashed. A real node can also keep running while
 //! its disk is full or stalled, or while its state machine cannot apply an entry. This module
 //! detects those conditions, so that such a node is reported as unhealthy, and
-//! [hands over](crate::election::handover) if it is the leader.
+//! [hands over](crate::handover) if it is the leader.
 //!
 //! | file | topic |
 //! | --- | --- |

@@ -9,7 +9,7 @@
 //! - The *group time* is a clock that the members share, and that does not jump with any wall clock
 //!   (`group_time.rs` and [`group_clock`]).
 //!
-//! The leader also uses the reports to decide on a [handover](crate::election::handover), and to
+//! The leader also uses the reports to decide on a [handover](crate::handover), and to
 //! choose its successor.
 
 pub mod group_clock;

@@ -4,7 +4,7 @@
 //! and gives it up only for one that is known to be better:
 //!
 //! 1. The node reports the corruption in its heartbeat responses. A leader
-//!    [hands over](crate::election::handover) to a voter that reports none.
+//!    [hands over](crate::handover) to a voter that reports none.
 //! 2. The leader reads its own database completely. If it is intact, the leader's heartbeats
 //!    *offer* a repair, to one peer at a time, because a peer receives no entries during its
 //!    download.

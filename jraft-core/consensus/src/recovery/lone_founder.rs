@@ -18,8 +18,8 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{HistoryId, PeerId, Term};
 
 use super::history_id::HistoryMismatch;
+use crate::diagnosis::no_leader::CampaignBlocker;
 use crate::effect::Step;
-use crate::election::no_leader::CampaignBlocker;
 use crate::node_state::NodeState;
 use crate::reason::Reason;
 

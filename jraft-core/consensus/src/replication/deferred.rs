@@ -13,8 +13,8 @@ use jraft_spi::sim::threshold;
 use jraft_spi::storage::LogDivergence;
 use jraft_spi::{LogId, LogIndex, PeerId, Term};
 
+use crate::diagnosis::trace::ElectionEvent;
 use crate::effect::{Effect, ReplyTo, SnapshotWork, Step};
-use crate::election::trace::ElectionEvent;
 use crate::ids::{JobId, WriteId};
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;

@@ -16,7 +16,7 @@ use super::contact::Contact;
 use super::flow_control::FlowControl;
 use super::heartbeats::Heartbeats;
 use crate::effect::Step;
-use crate::election::handover::starvation::EntryWait;
+use crate::handover::starvation::EntryWait;
 use crate::health::progress::{Progress, Target};
 use crate::ids::Version;
 use crate::log_event::LogEvent;

@@ -8,8 +8,8 @@ use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status};
 
 use super::support::{Group, at};
 use crate::effect::{Effect, SentRequest, TimerKind};
-use crate::election::handover::reason::HandoverReason;
 use crate::event::Event;
+use crate::handover::reason::HandoverReason;
 use crate::node_status::Halted;
 use crate::outcome::Outcome;
 use crate::reason::Reason;

@@ -260,7 +260,7 @@ mod tests {
     use jraft_spi::message::VoteRejection;
 
     use super::*;
-    use jraft_consensus::election::trace::ElectionEvent;
+    use jraft_consensus::diagnosis::trace::ElectionEvent;
 
     fn at_secs(seconds: u64) -> MonoTime {
         MonoTime::from_nanos(seconds * 1_000_000_000)

@@ -31,8 +31,8 @@ use jraft_spi::env::MonoTime;
 use self::backoff::Backoff;
 use self::fitness::Links;
 use self::reason::HandoverReason;
-use super::priority::priority_sort_key;
 use crate::effect::Step;
+use crate::election::priority::priority_sort_key;
 use crate::leadership::LeaderOnly;
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
@@ -90,7 +90,7 @@ impl NodeState {
 
     /// Tries the next successor after `peer` has rejected a handover. It most likely has the same
     /// problem as this leader.
-    pub(super) fn on_handover_rejected(
+    pub(crate) fn on_handover_rejected(
         &mut self,
         reason: HandoverReason,
         peer: PeerId,
@@ -107,7 +107,7 @@ impl NodeState {
 
     /// Returns the reason to step down after a handover to `successor` has timed out, if the
     /// problem of this leader can be the cause, and the other voters can do without it.
-    pub(super) fn forced_handover(
+    pub(crate) fn forced_handover(
         &self,
         reason: HandoverReason,
         successor: &PeerId,
