@@ -16,9 +16,11 @@ use jraft_spi::{
     Term,
 };
 
+use super::diagnosis::no_leader::NoLeader;
 use super::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
 use super::election::ElectionState;
 use super::election::priority::Priority;
+use super::handover::Handover;
 use super::health::HealthState;
 use super::leadership::Leadership;
 use super::log::{EntrySlice, Log, Retention};
@@ -67,6 +69,8 @@ pub struct NodeState {
     /// The fatal error that stopped this node.
     pub(super) error: Option<Status>,
     pub(super) election: ElectionState,
+    pub(super) handover: Handover,
+    pub(super) no_leader: NoLeader,
     /// Tracks writes to disk, and the messages that wait for them.
     pub(super) persist: PersistState,
     pub(super) membership: MembershipState,
@@ -108,6 +112,8 @@ impl NodeState {
         let conf = Self::active_conf(&log, &initial_conf, meta.forced_conf.as_ref());
         Self {
             election: ElectionState::new(&setup, &conf, now),
+            handover: Handover::default(),
+            no_leader: NoLeader::default(),
             persist,
             membership: MembershipState {
                 initial_conf,
@@ -332,7 +338,7 @@ impl NodeState {
     /// If this node has had no leader for a long time, returns the likely cause.
     #[inline]
     pub const fn no_leader_diagnosis(&self) -> Option<&Status> {
-        self.election.no_leader.diagnosis()
+        self.no_leader.diagnosis()
     }
 
     /// Returns whether this node has entries or a snapshot. A node with neither may campaign only

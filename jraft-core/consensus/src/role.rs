@@ -188,9 +188,9 @@ impl NodeState {
         step.record(LogEvent::StartFollowing { leader: leader.clone(), term });
         // A leader is known, so late pre-vote responses must not start an election.
         self.election.pre_vote = None;
-        self.election.no_leader = NoLeader::default();
+        self.no_leader = NoLeader::default();
         self.election.vote_latency = VoteLatency::default();
-        self.election.handover.failed_leader_pings = 0;
+        self.handover.failed_leader_pings = 0;
         self.membership.is_join_refused = false;
         self.election.priority =
             Priority::new(&self.setup, &self.conf, /* lost_leader */ None);

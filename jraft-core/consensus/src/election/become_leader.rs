@@ -31,7 +31,7 @@ impl NodeState {
         step.update_timer(TimerKind::Vote, TimerAction::Stop);
         self.leader = Some(self.me().clone());
         // Discard what is known about the period without a leader.
-        self.election.no_leader = NoLeader::default();
+        self.no_leader = NoLeader::default();
         self.election.vote_latency = VoteLatency::default();
         self.change_role(Role::Leader, self.term, Reason::Elected, step);
 

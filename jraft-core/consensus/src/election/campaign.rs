@@ -3,8 +3,8 @@
 //! See Raft thesis 3.4 and 9.6. The handlers are in the order in which an election runs them, and
 //! each names its counterpart in SOFAJRaft's `NodeImpl`.
 //!
-//! The handlers report each election timeout and vote result to `election.no_leader`, which uses
-//! this information to diagnose why the group has no leader.
+//! The handlers report each election timeout and vote result to the
+//! [`diagnosis`](crate::diagnosis), which explains why the group has no leader.
 
 use std::sync::Arc;
 
@@ -15,11 +15,10 @@ use jraft_spi::{ConfigurationEntry, LogId, PeerId, Term};
 
 use super::latency::VoteLatency;
 use super::{Candidacy, PreVoteRound};
-use crate::diagnosis::no_leader::{CampaignBlocker, ElectionContext, VoteResult};
+use crate::diagnosis::no_leader::{CampaignBlocker, VoteResult};
 use crate::diagnosis::trace::ElectionEvent;
 use crate::effect::{Effect, RequestKind, SentRequest, Step, TimerAction, TimerKind};
 use crate::log_event::LogEvent;
-use crate::membership::is_member;
 use crate::node_state::NodeState;
 use crate::node_status::Role;
 use crate::reason::Reason;
@@ -106,7 +105,7 @@ impl NodeState {
 
         let result = self.pre_vote_result(&sent.peer, &response);
         let counts = matches!(result, VoteResult::Granted);
-        self.election.no_leader.record(&sent.peer, result);
+        self.no_leader.record(&sent.peer, result);
 
         let Some(pre_vote) = &mut self.election.pre_vote else { return };
         if sent.at < pre_vote.since {
@@ -234,7 +233,7 @@ impl NodeState {
     /// cause is kept to explain why the group has no leader. `error` is `None` for a response of an
     /// unexpected type.
     pub(crate) fn on_vote_request_failed(&mut self, voter: &PeerId, error: Option<RpcError>) {
-        self.election.no_leader.record(voter, VoteResult::failed(error));
+        self.no_leader.record(voter, VoteResult::failed(error));
     }
 
     /// Retries an election that reached no quorum in time.
@@ -342,7 +341,7 @@ impl NodeState {
     /// full disk could not append entries as the leader, and a node with a halted state machine
     /// could not return results to clients. A node that granted a lease to the leader must wait
     /// until the lease expires.
-    fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
+    pub(crate) fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
         let may_lack_entries = self.has_lost_data() || self.is_barred_from_voting();
         let conditions = [
             // A leader has sent an entry that conflicts with one of this node's committed entries.
@@ -362,7 +361,7 @@ impl NodeState {
             ),
             // A halted node does campaign once the group has had no leader for a long time.
             (
-                self.health.halt.is_some() && !self.election.no_leader.allows_halted_candidate(),
+                self.health.halt.is_some() && !self.no_leader.allows_halted_candidate(),
                 CampaignBlocker::Halted,
             ),
             (self.read.lease.is_active(now), CampaignBlocker::LeaseActive),
@@ -407,43 +406,7 @@ impl NodeState {
         step: &mut Step,
     ) {
         self.candidacy_mut().is_log_stale |= reason == Some(VoteRejection::NewerLog);
-        self.election.no_leader.record(&voter, VoteResult::rejected(reason));
+        self.no_leader.record(&voter, VoteResult::rejected(reason));
         self.trace_election(ElectionEvent::VoteRejected { voter, reason }, step);
-    }
-
-    /// Counts an election timeout, and diagnoses the cause once there have been several.
-    fn count_timeout_without_leader(&mut self, step: &mut Step) {
-        self.election.no_leader.on_election_timeout();
-        // A node that cannot join has a better explanation.
-        if self.election.no_leader.is_prolonged() && self.join_problem().is_none() {
-            self.diagnose_no_leader(step);
-        }
-    }
-
-    /// Determines why the group has no leader, and logs the reason, subject to a rate limit.
-    fn diagnose_no_leader(&mut self, step: &mut Step) {
-        // Report low priority as the cause only if no vote request has completed or failed yet.
-        let defers_to_higher_priority = self.election.priority.defers_to_higher_priority()
-            && !self.election.no_leader.has_vote_results();
-        // This is `Some` if this node runs on a data directory that belongs to another member.
-        let directory_owner = self.directory_owner(self.me(), self.data.incarnation);
-        let is_member = is_member(&self.conf, self.me());
-        let context = ElectionContext {
-            me: self.me().clone(),
-            is_excluded_from_conf: !is_member && self.has_log() && directory_owner.is_none(),
-            other_voters: self.other_voters(),
-            blocker: self
-                .campaign_blocker(step.now)
-                .or_else(|| defers_to_higher_priority.then_some(CampaignBlocker::LowPriority)),
-            has_log: self.has_log(),
-            has_forced_conf: self.has_forced_conf(),
-            directory_owner,
-            candidate_with_log: self.recent_candidate_with_log(step.now).cloned(),
-        };
-
-        let reason = self.election.no_leader.diagnose(&context);
-        if self.election.no_leader.should_log() {
-            step.record(LogEvent::NoLeader(reason, self.election.no_leader.cause(&context)));
-        }
     }
 }

@@ -93,9 +93,7 @@ use jraft_spi::{Ballot, ConfigurationEntry, PeerId, Term};
 
 use self::latency::VoteLatency;
 use self::priority::Priority;
-use super::diagnosis::no_leader::NoLeader;
 use super::effect::SentRequest;
-use super::handover::Handover;
 use super::ids::WriteId;
 use super::peer_reports::PeerReports;
 use super::recovery::incarnation::Incarnations;
@@ -120,15 +118,11 @@ pub(super) struct ElectionState {
     pub(super) candidacy: Option<Candidacy>,
     /// How long votes have taken, and therefore how long a candidate waits for them.
     pub(super) vote_latency: VoteLatency,
-    /// Tracks why this node has no leader, for diagnostics.
-    pub(super) no_leader: NoLeader,
     /// The last candidate with a non-empty log, and when it requested a vote. That proves that the
     /// group already exists, so a node without data must not help to bootstrap a second group.
     pub(super) candidate_with_log: Option<(PeerId, MonoTime)>,
     /// Decides in which rounds this node's election priority allows it to campaign.
     pub(super) priority: Priority,
-    /// The backoff between handovers, and the measurements that they depend on.
-    pub(super) handover: Handover,
 }
 
 impl ElectionState {
@@ -141,10 +135,8 @@ impl ElectionState {
             pre_vote_grant: PreVoteGrant::new(setup.timing.election_timeout),
             candidacy: None,
             vote_latency: VoteLatency::default(),
-            no_leader: NoLeader::default(),
             candidate_with_log: None,
             priority: Priority::new(setup, conf, /* lost_leader */ None),
-            handover: Handover::default(),
         }
     }
 }

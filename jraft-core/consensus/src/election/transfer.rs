@@ -221,7 +221,7 @@ impl NodeState {
         let Some(transfer) = transfer else { return };
         if let Some(reason) = transfer.handover {
             let timeout = self.timing().election_timeout;
-            self.election.handover.backoff.on_handed_over(reason, timeout, step.now);
+            self.handover.backoff.on_handed_over(reason, timeout, step.now);
         }
         if let Some(responder) = transfer.responder {
             step.push(Effect::Respond { responder, result: Ok(()) });

@@ -251,7 +251,7 @@ impl NodeState {
             cause: request.cause,
         });
         let timeout = self.timing().election_timeout;
-        self.election.handover.backoff.on_timeout_now(timeout, step.now);
+        self.handover.backoff.on_timeout_now(timeout, step.now);
         self.elect_self(Reason::TimeoutNow, step);
         assert_eq!(self.role, Role::Candidate, "a node that accepts TimeoutNow must campaign");
     }

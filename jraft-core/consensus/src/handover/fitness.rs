@@ -81,7 +81,7 @@ impl NodeState {
         times.push(Duration::ZERO); // This node's own vote needs no round trip.
         let quorum_round_trip = time_to_quorum(times, voters.quorum());
 
-        let handover = &mut self.election.handover;
+        let handover = &mut self.handover;
         handover.links = Some(Links { unreachable_voters, quorum_round_trip });
         let is_leader_unreachable = self.leader.as_ref().is_some_and(has_failed);
         handover.failed_leader_pings =
@@ -91,12 +91,12 @@ impl NodeState {
     /// Returns whether this member cannot call its leader. The first samples do not count, because
     /// their pings may predate a restart of that leader.
     pub(crate) const fn cannot_call_leader(&self) -> bool {
-        self.election.handover.failed_leader_pings >= 3
+        self.handover.failed_leader_pings >= 3
     }
 
     /// Returns this node's measurements, once it has pinged each voter.
     pub(crate) fn own_fitness(&self, now: MonoTime) -> Option<Fitness> {
-        let links = self.election.handover.links?;
+        let links = self.handover.links?;
         Some(Fitness {
             unreachable_voters: links.unreachable_voters,
             quorum_round_trip_ms: to_millis(links.quorum_round_trip),

@@ -75,7 +75,7 @@ impl NodeState {
         };
 
         let timeout = self.timing().election_timeout;
-        let backoff = &mut self.election.handover.backoff;
+        let backoff = &mut self.handover.backoff;
         if backoff.is_due(reason, step.now) {
             backoff.record_attempt(reason, timeout, step.now);
             self.start_handover(reason, successor, step);

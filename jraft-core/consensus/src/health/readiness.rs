@@ -85,8 +85,7 @@ impl NodeState {
         }
         if is_member(&self.conf, me) {
             // The rejections may be from before this node was added again.
-            return self.election.no_leader.is_rejected_as_non_member()
-                && !self.is_leader_alive(now);
+            return self.no_leader.is_rejected_as_non_member() && !self.is_leader_alive(now);
         }
         // A member whose address has changed waits to be added under the new one.
         if self.directory_owner(me, incarnation).is_some() {

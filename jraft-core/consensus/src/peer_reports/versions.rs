@@ -111,7 +111,7 @@ impl NodeState {
             is_low_on_space: self.is_own_disk_low(),
             lost_checkpoint: self.lost_checkpoint(),
             fitness: self.own_fitness(step.now),
-            is_quarantined: is_corrupt || self.election.handover.backoff.is_quarantined(step.now),
+            is_quarantined: is_corrupt || self.handover.backoff.is_quarantined(step.now),
             is_corrupt,
             ..self.member_report(step)
         }

@@ -39,7 +39,7 @@ impl NodeState {
     pub(crate) fn report_if_log_diverged(&mut self, step: &mut Step) -> bool {
         let Some(divergence) = &self.data.divergence else { return false };
         let reason = Reason::CommittedConflict(divergence.clone()).status();
-        self.election.no_leader.set_diagnosis(&reason);
+        self.no_leader.set_diagnosis(&reason);
         step.record(LogEvent::NoLeader(reason, Cause::Unknown));
         true
     }

@@ -156,7 +156,7 @@ impl NodeState {
                 self.forget_leader(&Reason::LeaderLost(leader), step);
             }
             let reason = Reason::HistoryIdMismatch(self.id().clone(), mismatch);
-            self.election.no_leader.on_leader_rejected(sender, &reason.status());
+            self.no_leader.on_leader_rejected(sender, &reason.status());
         }
         self.check_sender(sender, sender_id, step)
     }

@@ -61,7 +61,7 @@ impl NodeState {
     /// Reports a lost database at startup.
     pub(crate) fn report_if_database_lost(&mut self, step: &mut Step) {
         let Some(reason) = self.lost_database_reason() else { return };
-        self.election.no_leader.set_diagnosis(&reason.status());
+        self.no_leader.set_diagnosis(&reason.status());
         step.record(LogEvent::NoLeader(reason.status(), Cause::Unknown));
     }
 

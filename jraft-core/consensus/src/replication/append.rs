@@ -355,7 +355,7 @@ impl NodeState {
         }
         let reason = Reason::StartMethodMismatch { node: self.id().clone(), own, leader };
         if self.leader.is_none() {
-            self.election.no_leader.on_leader_rejected(&request.server, &reason.status());
+            self.no_leader.on_leader_rejected(&request.server, &reason.status());
         }
         Err(reason)
     }

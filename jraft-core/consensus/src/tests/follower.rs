@@ -341,7 +341,7 @@ fn new_node_without_configuration_reports_no_missing_leader() {
         group.advance_ms(2000);
         group.fire(0, TimerKind::Election);
     }
-    assert_eq!(group.state(0).election.no_leader.diagnosis(), None);
+    assert_eq!(group.state(0).no_leader.diagnosis(), None);
 }
 
 #[test]

@@ -137,7 +137,7 @@ fn transfer_skips_members_known_to_be_halted() {
     group.settle();
     group.halt(0, 3);
     assert!(
-        group.state(0).election.handover.backoff.is_due(HandoverReason::Halted, group.now),
+        group.state(0).handover.backoff.is_due(HandoverReason::Halted, group.now),
         "no transfer must be attempted"
     );
     assert_eq!(group.leader(), Some(0));
