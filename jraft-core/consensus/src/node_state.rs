@@ -204,13 +204,6 @@ impl NodeState {
         }
     }
 
-    /// Activates a configuration that is not in the log.
-    pub(super) fn force_conf(&mut self, members: Configuration, step: &mut Step) {
-        self.mark_meta_changed();
-        self.membership.forced_conf = Some(ForcedConfiguration { members, up_to_term: self.term });
-        self.reload_conf(step);
-    }
-
     /// Returns the Raft role, or the stage of the life cycle if the node is not active.
     pub const fn role(&self) -> Role {
         self.role

@@ -29,6 +29,7 @@
 //! [`recovery`](crate::recovery)).
 
 pub(crate) mod change;
+mod forced;
 pub mod join;
 
 use jraft_spi::env::MonoTime;

@@ -101,4 +101,14 @@ impl NodeState {
         // a release. Until that lease expires, this node confirms no request.
         if self.read.lease.is_active_from_before_restart(now) { None } else { Some(lease.number) }
     }
+
+    /// Persists `duration_ms` as the duration of the longest lease that this node has granted, if
+    /// it exceeds the persisted value. The node sends its next response only after that write is
+    /// durable.
+    fn persist_lease_duration(&mut self, duration_ms: u64) {
+        if duration_ms > self.read.persisted_lease_ms {
+            self.mark_meta_changed();
+            self.read.persisted_lease_ms = duration_ms;
+        }
+    }
 }

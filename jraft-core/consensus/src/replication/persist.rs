@@ -4,11 +4,8 @@
 use jraft_spi::storage::RaftMeta;
 use jraft_spi::{LogIndex, PeerId, Term};
 
-use super::deferred::Deferred;
 use crate::effect::{Effect, LogChange, Step, Write};
-use crate::ids::JobId;
 use crate::node_state::NodeState;
-use crate::snapshot::InterruptedInstall;
 
 impl NodeState {
     /// Sets the term and the vote. No other function may change them. They are persisted before any
@@ -20,16 +17,6 @@ impl NodeState {
         self.mark_meta_changed();
         self.term = term;
         self.voted_for = voted_for;
-    }
-
-    /// Persists `duration_ms` as the duration of the longest lease that this node has granted, if
-    /// it exceeds the persisted value. The node sends its next response only after that write is
-    /// durable.
-    pub(crate) fn persist_lease_duration(&mut self, duration_ms: u64) {
-        if duration_ms > self.read.persisted_lease_ms {
-            self.mark_meta_changed();
-            self.read.persisted_lease_ms = duration_ms;
-        }
     }
 
     /// Marks `RaftMeta` as changed. `persist_meta` issues the write later, but its ID is allocated
@@ -101,23 +88,6 @@ impl NodeState {
             let last = slice.last();
             self.persist_log_change(Write::Log(LogChange::Append(slice)), last, step);
         }
-    }
-
-    /// Completes a snapshot install that a crash interrupted.
-    pub(crate) fn finish_interrupted_install(&mut self, step: &mut Step) {
-        let Some(install) = self.snapshots.interrupted_install.take() else { return };
-        if install == InterruptedInstall::LogNeedsReset {
-            let last_index = self.log.last().index;
-            self.persist_log_change(
-                Write::Log(LogChange::Reset(last_index.next())),
-                last_index,
-                step,
-            );
-        }
-        // The job that began the install ended with the crash, so the job ID is a placeholder.
-        // The install marker is the record on disk that an install is unfinished.
-        let deferred = Deferred::ClearInstallMarker(JobId::default());
-        self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
     }
 
     /// Discards the changes for which no write has been issued yet.

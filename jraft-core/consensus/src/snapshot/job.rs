@@ -9,7 +9,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::message::{InstallSnapshotRequest, InstallSnapshotResponse, RaftResponse};
 use jraft_spi::{ConfigurationEntry, Endpoint, LogId, LogIndex, RaftError, Status, Term};
 
-use super::{Install, Job, Stage};
+use super::{Install, InterruptedInstall, Job, Stage};
 use crate::effect::{Effect, LogChange, ReplyTo, SnapshotEvent, SnapshotWork, Step, Write};
 use crate::ids::{JobId, WriteId};
 use crate::log_event::LogEvent;
@@ -163,6 +163,23 @@ impl NodeState {
         self.activate_latest_conf(step);
         self.adopt_committed_history_id();
         self.adopt_committed_membership(step);
+    }
+
+    /// Completes a snapshot install that a crash interrupted.
+    pub(crate) fn finish_interrupted_install(&mut self, step: &mut Step) {
+        let Some(install) = self.snapshots.interrupted_install.take() else { return };
+        if install == InterruptedInstall::LogNeedsReset {
+            let last_index = self.log.last().index;
+            self.persist_log_change(
+                Write::Log(LogChange::Reset(last_index.next())),
+                last_index,
+                step,
+            );
+        }
+        // The job that began the install ended with the crash, so the job ID is a placeholder.
+        // The install marker is the record on disk that an install is unfinished.
+        let deferred = Deferred::ClearInstallMarker(JobId::default());
+        self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
     }
 
     fn on_snapshot_failed(&mut self, reason: Reason, step: &mut Step) {
