@@ -2,7 +2,8 @@
 //!
 //! [`NodeState`] corresponds to the fields of `NodeImpl` in SOFAJRaft. Its first fields are those
 //! of the Raft paper: the role, the term, the vote and the log. Each of the others belongs to one
-//! topic module, whose `impl NodeState` blocks contain the handlers of that topic.
+//! topic module, whose `impl NodeState` blocks contain the handlers of that topic. Any handler may
+//! read such a field, but only its own topic assigns to it, which `tests/tidy` checks.
 //!
 //! Every handler receives a [`Step`], which holds the current time and collects the effects, such
 //! as messages to send.
@@ -19,7 +20,6 @@ use jraft_spi::{
 use super::diagnosis::no_leader::NoLeader;
 use super::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
 use super::election::ElectionState;
-use super::election::priority::Priority;
 use super::handover::Handover;
 use super::health::HealthState;
 use super::leadership::Leadership;
@@ -115,14 +115,7 @@ impl NodeState {
             handover: Handover::default(),
             no_leader: NoLeader::default(),
             persist,
-            membership: MembershipState {
-                initial_conf,
-                forced_conf: meta.forced_conf.clone(),
-                confirmed_as: meta.confirmed_as.clone(),
-                listens_until: MonoTime::default(),
-                join_problem: None,
-                is_join_refused: false,
-            },
+            membership: MembershipState::new(initial_conf, &meta),
             data,
             shared: SharedState::default(),
             read: ReadState::new(meta.longest_lease_ms, now),
@@ -195,8 +188,7 @@ impl NodeState {
             step.update_timer(TimerKind::Election, TimerAction::Stop);
         }
 
-        self.election.priority =
-            Priority::new(&self.setup, &self.conf, /* lost_leader */ None);
+        self.election.reset_priority(&self.setup, &self.conf, /* lost_leader */ None);
         let last = self.log.last().index;
         if let Some(leadership) = &mut self.leadership {
             leadership.add_member_replicators(&self.conf, last, step.now);

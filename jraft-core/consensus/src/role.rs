@@ -12,10 +12,7 @@ use std::time::Duration;
 
 use jraft_spi::{LogId, PeerId, Status, Term};
 
-use super::diagnosis::no_leader::NoLeader;
 use super::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
-use super::election::latency::VoteLatency;
-use super::election::priority::Priority;
 use super::health::PeerHealthSummary;
 use super::log_event::LogEvent;
 use super::node_state::NodeState;
@@ -51,7 +48,7 @@ impl NodeState {
             return;
         }
         self.change_role(Role::Follower, self.term, Reason::Started, step);
-        self.election.last_leader_contact = step.now;
+        self.election.restart_timeout(step.now);
         self.finish_interrupted_install(step);
         // No snapshot can be saved until the replay has reached the database. If that had to wait
         // for a quorum, a leader whose followers all need a snapshot could never commit.
@@ -80,7 +77,7 @@ impl NodeState {
     /// Starts the first election after a start, in the cases in which a leader is unlikely to call.
     pub(super) fn campaign_without_timeout(&mut self, step: &mut Step) {
         if let Some(listen_time) = self.listen_for_leader(step.now) {
-            self.election.early_campaign_term = Some(self.term);
+            self.election.allow_early_campaign(self.term);
             step.push(Effect::CampaignEarly { rank: 0, after: listen_time });
         } else if self.is_only_voter() {
             self.elect_self(Reason::SingleVoter, step);
@@ -89,7 +86,7 @@ impl NodeState {
             // up, without waiting for an election timeout. If the group already has a leader, the
             // other members reject the pre-vote. If the members have different election priorities,
             // the node waits for the timeout instead, because the preferred member may start last.
-            self.election.early_campaign_term = Some(self.term);
+            self.election.allow_early_campaign(self.term);
             step.push(Effect::CampaignEarly { rank: 0, after: Duration::ZERO });
         }
     }
@@ -139,8 +136,7 @@ impl NodeState {
             self.end_leadership(&reason, step);
         }
         self.forget_leader(&reason, step);
-        self.election.candidacy = None;
-        self.election.pre_vote = None;
+        self.election.end_campaign();
 
         self.change_role_with_peer_health(
             Role::Follower,
@@ -154,7 +150,7 @@ impl NodeState {
             self.set_term_and_vote(term, None);
         }
         if !keeps_election_timer {
-            self.election.last_leader_contact = step.now;
+            self.election.restart_timeout(step.now);
             self.restart_election_timer(step);
         }
     }
@@ -168,8 +164,7 @@ impl NodeState {
             return;
         }
 
-        let lost_leader = Some(&leader);
-        self.election.priority = Priority::new(&self.setup, &self.conf, lost_leader);
+        self.election.reset_priority(&self.setup, &self.conf, Some(&leader));
         let term = self.term;
         let since_contact = step.now.since(self.election.last_leader_contact);
         step.record(LogEvent::StopFollowing {
@@ -186,14 +181,10 @@ impl NodeState {
         let term = self.term;
         let reason = Reason::NewLeader(leader.clone());
         step.record(LogEvent::StartFollowing { leader: leader.clone(), term });
-        // A leader is known, so late pre-vote responses must not start an election.
-        self.election.pre_vote = None;
-        self.no_leader = NoLeader::default();
-        self.election.vote_latency = VoteLatency::default();
-        self.handover.failed_leader_pings = 0;
-        self.membership.is_join_refused = false;
-        self.election.priority =
-            Priority::new(&self.setup, &self.conf, /* lost_leader */ None);
+        self.election.on_new_leader(&self.setup, &self.conf);
+        self.no_leader.on_new_leader();
+        self.handover.on_new_leader();
+        self.membership.on_new_leader();
         self.leader = Some(leader.clone());
         step.notify_fsm(FsmNotice::StartFollowing { leader, term, reason });
     }
@@ -238,8 +229,7 @@ impl NodeState {
             readers.append(&mut leadership.take_responders());
         }
         self.leader = None;
-        self.election.candidacy = None;
-        self.election.pre_vote = None;
+        self.election.end_campaign();
         self.cancel_deferred_messages(step);
         self.abandon_snapshot_job(step);
         self.discard_unwritten_changes();

@@ -107,6 +107,11 @@ pub(crate) struct ElectionContext {
 }
 
 impl NoLeader {
+    /// Ends the period without a leader, and discards what is known about it.
+    pub(crate) fn on_new_leader(&mut self) {
+        *self = Self::default();
+    }
+
     pub(crate) fn record(&mut self, peer: &PeerId, result: VoteResult) {
         self.results.insert(peer.clone(), result);
     }

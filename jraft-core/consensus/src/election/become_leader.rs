@@ -6,7 +6,6 @@ use jraft_spi::env::MonoTime;
 
 use super::Candidacy;
 use super::latency::VoteLatency;
-use crate::diagnosis::no_leader::NoLeader;
 use crate::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
 use crate::leadership::{LeaderOnly, Leadership};
 use crate::node_state::NodeState;
@@ -31,7 +30,7 @@ impl NodeState {
         step.update_timer(TimerKind::Vote, TimerAction::Stop);
         self.leader = Some(self.me().clone());
         // Discard what is known about the period without a leader.
-        self.no_leader = NoLeader::default();
+        self.no_leader.on_new_leader();
         self.election.vote_latency = VoteLatency::default();
         self.change_role(Role::Leader, self.term, Reason::Elected, step);
 

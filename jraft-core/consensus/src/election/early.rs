@@ -37,7 +37,7 @@ impl NodeState {
         self.forget_leader(&Reason::LeaderExited(leader), step);
         // Forget the last pre-vote that this node granted, so that it does not delay a campaign.
         self.election.pre_vote_grant.withdraw();
-        self.election.early_campaign_term = Some(self.term);
+        self.election.allow_early_campaign(self.term);
         Some(self.election.priority.campaign_rank())
     }
 

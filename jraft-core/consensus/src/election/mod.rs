@@ -139,6 +139,46 @@ impl ElectionState {
             priority: Priority::new(setup, conf, /* lost_leader */ None),
         }
     }
+
+    /// Makes the election timeout count from `now`.
+    pub(super) const fn restart_timeout(&mut self, now: MonoTime) {
+        self.last_leader_contact = now;
+    }
+
+    /// Records a request from the current leader, which restarts the election timeout.
+    pub(super) const fn on_leader_request(&mut self, arrived_at: MonoTime, now: MonoTime) {
+        self.restart_timeout(now);
+        self.last_leader_request_arrival = arrived_at;
+    }
+
+    /// Lets this node campaign before its election timeout, until an election begins in `term`.
+    pub(super) const fn allow_early_campaign(&mut self, term: Term) {
+        self.early_campaign_term = Some(term);
+    }
+
+    /// Abandons the pre-vote or the election that is in progress.
+    pub(super) fn end_campaign(&mut self) {
+        self.candidacy = None;
+        self.pre_vote = None;
+    }
+
+    /// Records that this node has begun to follow a leader.
+    pub(super) fn on_new_leader(&mut self, setup: &Setup, conf: &ConfigurationEntry) {
+        // Late pre-vote responses must not start an election.
+        self.pre_vote = None;
+        self.vote_latency = VoteLatency::default();
+        self.reset_priority(setup, conf, /* lost_leader */ None);
+    }
+
+    /// Starts the rounds of the election priorities again, without waiting for `lost_leader`.
+    pub(super) fn reset_priority(
+        &mut self,
+        setup: &Setup,
+        conf: &ConfigurationEntry,
+        lost_leader: Option<&PeerId>,
+    ) {
+        self.priority = Priority::new(setup, conf, lost_leader);
+    }
 }
 
 /// A pre-vote in progress.

@@ -21,6 +21,7 @@ use jraft_spi::rpc::RpcError;
 use jraft_spi::{Cause, PeerId};
 
 use crate::effect::{Effect, FsmNotice, Responder, SentRequest, Step};
+use crate::handover::reason::HandoverReason;
 use crate::leadership::{LeaderOnly, Leadership, Transfer, TransferStage};
 use crate::node_state::NodeState;
 use crate::node_status::Role;
@@ -83,6 +84,17 @@ impl NodeState {
     pub(crate) fn start_own_transfer(&mut self, target: PeerId, cause: Cause, step: &mut Step) {
         let timeout = self.timing().election_timeout;
         self.start_transfer(target, timeout, cause, /* responder */ None, step);
+    }
+
+    /// Like [`Self::start_own_transfer`], for a [handover](crate::handover).
+    pub(crate) fn start_handover_transfer(
+        &mut self,
+        target: PeerId,
+        reason: HandoverReason,
+        step: &mut Step,
+    ) {
+        self.start_own_transfer(target, reason.cause(), step);
+        self.transfer_mut().handover = Some(reason);
     }
 
     fn start_transfer(
@@ -181,7 +193,7 @@ impl NodeState {
             && leadership.is_lease_released(successor, &self.conf, now)
     }
 
-    pub(crate) fn transfer_mut(&mut self) -> &mut Transfer {
+    fn transfer_mut(&mut self) -> &mut Transfer {
         let transfer = self.leadership.required_mut().transfer.as_mut();
         transfer.expect("a transfer must be in progress")
     }

@@ -109,7 +109,7 @@ impl NodeState {
             && self.voted_for.as_ref() == Some(candidate);
         if granted && self.leader.is_none() {
             // The candidate can win only from now on, so its time begins here.
-            self.election.last_leader_contact = step.now;
+            self.election.restart_timeout(step.now);
             self.election.pre_vote_grant.grant(candidate, step.now);
         }
         self.respond_to_vote(reply, (!granted).then_some(VoteRejection::AlreadyVoted), step);

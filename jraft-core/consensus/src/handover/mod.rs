@@ -46,7 +46,14 @@ pub(crate) struct Handover {
     /// The latest results of this node's pings, once it has one for each voter.
     links: Option<Links>,
     /// The number of consecutive samples in which the current leader did not respond to a ping.
-    pub(crate) failed_leader_pings: u32,
+    failed_leader_pings: u32,
+}
+
+impl Handover {
+    /// Records that this node has begun to follow a leader, to which no earlier ping refers.
+    pub(crate) const fn on_new_leader(&mut self) {
+        self.failed_leader_pings = 0;
+    }
 }
 
 /// What a leader keeps for handovers during its term.
@@ -136,8 +143,7 @@ impl NodeState {
 
     fn start_handover(&mut self, reason: HandoverReason, successor: PeerId, step: &mut Step) {
         step.record(LogEvent::HandingOver { successor: successor.clone(), reason });
-        self.start_own_transfer(successor, reason.cause(), step);
-        self.transfer_mut().handover = Some(reason);
+        self.start_handover_transfer(successor, reason, step);
     }
 
     /// Returns the best of the voters that would not have the problem `reason`.

@@ -447,7 +447,7 @@ impl NodeState {
         // Forcing a configuration clears `divergence`, the record of a conflict between this node's
         // committed log and a leader's log. Whether or not there was a conflict, `fork_history_id`
         // then gives the node a new history ID, which makes it reject the former members.
-        self.data.divergence = None;
+        self.clear_divergence();
         self.force_conf(conf, step);
         self.fork_history_id(step);
         Ok(())

@@ -295,7 +295,7 @@ impl NodeState {
     pub(crate) fn confirm_membership(&mut self) {
         if self.is_joining() && self.role.is_active() {
             self.membership.confirmed_as = Some(self.me().clone());
-            self.persist.membership_changed = true;
+            self.mark_membership_changed();
         }
     }
 

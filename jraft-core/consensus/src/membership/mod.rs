@@ -33,7 +33,7 @@ mod forced;
 pub mod join;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::storage::ForcedConfiguration;
+use jraft_spi::storage::{ForcedConfiguration, RaftMeta};
 use jraft_spi::{Configuration, ConfigurationEntry, PeerId};
 
 /// The membership state of a node, apart from the active configuration.
@@ -46,11 +46,29 @@ pub(super) struct MembershipState {
     /// See [`JoinRequest::confirmed_as`](join::JoinRequest::confirmed_as).
     pub(super) confirmed_as: Option<PeerId>,
     /// Why the last attempt to join has failed.
-    pub(super) join_problem: Option<String>,
+    join_problem: Option<String>,
     /// Whether the leader has refused that attempt for good, and no leader has called since.
     pub(super) is_join_refused: bool,
     /// Until when `init` waits for a member of an existing group to contact this node.
-    pub(super) listens_until: MonoTime,
+    listens_until: MonoTime,
+}
+
+impl MembershipState {
+    pub(super) fn new(initial_conf: Configuration, meta: &RaftMeta) -> Self {
+        Self {
+            initial_conf,
+            forced_conf: meta.forced_conf.clone(),
+            confirmed_as: meta.confirmed_as.clone(),
+            join_problem: None,
+            is_join_refused: false,
+            listens_until: MonoTime::default(),
+        }
+    }
+
+    /// Records that this node has begun to follow a leader, which outdates a refusal to add it.
+    pub(super) const fn on_new_leader(&mut self) {
+        self.is_join_refused = false;
+    }
 }
 
 /// Returns whether `peer` is a voter or a learner. `ConfigurationEntry::contains` covers only the

@@ -54,4 +54,12 @@ impl ReadState {
         let lease = GrantedLease::new(persisted_lease_ms, now);
         Self { lease, persisted_lease_ms, pending: PendingReads::default() }
     }
+
+    /// Lowers the duration to persist to that of the longest lease granted since the restart, once
+    /// all earlier leases have expired.
+    pub(super) fn lower_persisted_lease(&mut self, now: MonoTime) {
+        if !self.lease.is_active_from_before_restart(now) {
+            self.persisted_lease_ms = self.lease.longest_ms;
+        }
+    }
 }

@@ -35,6 +35,12 @@ impl NodeState {
         step.reject(reply, Reason::CommittedConflict(divergence));
     }
 
+    /// Forgets the divergence, because the operator has chosen this node's log. The caller must
+    /// fork the history, which persists this change too.
+    pub(crate) fn clear_divergence(&mut self) {
+        self.data.divergence = None;
+    }
+
     /// Reports a persisted divergence at startup. Returns whether there is one.
     pub(crate) fn report_if_log_diverged(&mut self, step: &mut Step) -> bool {
         let Some(divergence) = &self.data.divergence else { return false };

@@ -181,13 +181,7 @@ impl NodeState {
         self.data.leader_history_id = leader_id;
         // A node that catches up receives configurations from before the fork. They must not end
         // its forced configuration, or it could campaign with the members of the old history.
-        if self.has_forced_conf()
-            && let Some(forced_conf) = &mut self.membership.forced_conf
-            && forced_conf.up_to_term < leader_id.fork.term
-        {
-            forced_conf.up_to_term = leader_id.fork.term;
-            self.mark_meta_changed();
-        }
+        self.extend_forced_conf(leader_id.fork.term);
     }
 
     /// Chooses the history ID that this new leader sends to its peers, and records in its log.
@@ -243,17 +237,11 @@ impl NodeState {
     pub(crate) fn adopt_committed_history_id(&mut self) {
         let committed_conf = self.log.conf_at(self.committed());
         let committed_id = committed_conf.history_id;
-        let term = committed_conf.id.term;
-        if let Some(forced_conf) = &self.membership.forced_conf
-            && forced_conf.up_to_term < term
-        {
-            self.membership.forced_conf = None;
-            self.persist.membership_changed = true;
-        }
+        self.drop_forced_conf_before(committed_conf.id.term);
 
         let stored = self.data.history_id;
         if committed_id != stored && supersedes(committed_id, stored) {
-            self.persist.membership_changed = true;
+            self.mark_membership_changed();
             self.data.history_id = committed_id;
         }
     }

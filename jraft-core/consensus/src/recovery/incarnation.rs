@@ -82,7 +82,7 @@ impl NodeState {
         self.confirm_membership();
         if self.data.lost_data {
             self.data.lost_data = false;
-            self.persist.membership_changed = true;
+            self.mark_membership_changed();
             step.record(LogEvent::Readmitted);
         }
     }

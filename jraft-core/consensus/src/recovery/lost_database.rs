@@ -18,7 +18,7 @@
 //! candidate has its database.
 
 use jraft_spi::message::AppendEntriesResponse;
-use jraft_spi::{Cause, LogIndex};
+use jraft_spi::{Cause, LogIndex, Status};
 
 use crate::effect::{RequestKind, SentRequest, Step};
 use crate::log_event::LogEvent;
@@ -56,6 +56,28 @@ impl NodeState {
     /// If this node waits for a repair, returns the index after which the snapshot must end.
     pub(crate) fn lost_checkpoint(&self) -> Option<LogIndex> {
         self.awaits_database().then(|| self.snapshots.last.index.max(self.committed()))
+    }
+
+    /// Records that this node gives up its database, corrupt or not, to import the leader's.
+    pub(crate) fn on_database_discarded(&mut self) {
+        self.data.corruption = None;
+        self.data.lost_database = Some(LostDatabase::Importing);
+    }
+
+    /// Returns whether this node has discarded its database, and the import has not ended yet.
+    pub(crate) const fn is_importing_database(&self) -> bool {
+        matches!(self.data.lost_database, Some(LostDatabase::Importing))
+    }
+
+    /// Records why the import has failed. This node remains without a database.
+    pub(crate) fn on_import_failed(&mut self, status: &Status) {
+        self.data.lost_database = Some(LostDatabase::ImportFailed(status.message().to_owned()));
+    }
+
+    /// Records that a snapshot from the leader is published, and will replace the database.
+    pub(crate) fn on_replacement_published(&mut self) {
+        self.data.lost_database = None;
+        self.data.corruption = None;
     }
 
     /// Reports a lost database at startup.

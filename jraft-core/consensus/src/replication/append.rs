@@ -136,8 +136,7 @@ impl NodeState {
         now: MonoTime,
     ) {
         self.follow_history(history_id);
-        self.election.last_leader_contact = now;
-        self.election.last_leader_request_arrival = arrived_at;
+        self.election.on_leader_request(arrived_at, now);
     }
 
     fn accept_entries(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {

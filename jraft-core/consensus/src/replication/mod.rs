@@ -89,7 +89,7 @@ pub(super) struct PersistState {
     /// Whether a committed entry changed the history ID, readmitted this node, or ended a forced
     /// configuration (one that an operator set with `reset_peers`). Such a change also causes a
     /// write of `RaftMeta`, but no message waits for that write.
-    pub(super) membership_changed: bool,
+    membership_changed: bool,
     /// Set if the log on disk is unusable because it does not continue the snapshot. The log is
     /// reset to this index only before the next write to it. Until then the operator can still
     /// bring back a missing snapshot, for example by mounting its file system.

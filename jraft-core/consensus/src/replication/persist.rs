@@ -28,6 +28,11 @@ impl NodeState {
         }
     }
 
+    /// Like [`Self::mark_meta_changed`], for a change for which no message needs to wait.
+    pub(crate) const fn mark_membership_changed(&mut self) {
+        self.persist.membership_changed = true;
+    }
+
     /// Persists `RaftMeta` if it has changed.
     pub(crate) fn persist_meta(&mut self, step: &mut Step) {
         // A change of the history ID or of the forced configuration (set by `reset_peers`) must
@@ -41,11 +46,7 @@ impl NodeState {
             return;
         };
 
-        // Once the leases granted before the restart have expired, the persisted duration can be
-        // lowered to that of the longest lease granted since.
-        if !self.read.lease.is_active_from_before_restart(step.now) {
-            self.read.persisted_lease_ms = self.read.lease.longest_ms;
-        }
+        self.read.lower_persisted_lease(step.now);
         self.health.disk.start_timing(write_id, step.now);
         step.push(Effect::Write { write: Write::Meta(Box::new(self.current_meta())), write_id });
     }

@@ -139,8 +139,7 @@ impl NodeState {
             if let Some(checkpoints) = &mut self.snapshots.checkpoints {
                 checkpoints.replay_until = LogId::NONE;
             }
-            self.data.lost_database = None;
-            self.data.corruption = None;
+            self.on_replacement_published();
             step.push(Effect::LoadSnapshot(job_id));
         } else {
             self.complete_install(step);

@@ -36,7 +36,6 @@ use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
 use crate::node_status::Role;
 use crate::reason::Reason;
-use crate::recovery::lost_database::LostDatabase;
 
 /// The delay after an import that did not fit. Each attempt fills the disk again.
 const FULL_DISK_RETRY_DELAY: Duration = Duration::from_secs(20);
@@ -67,8 +66,7 @@ impl NodeState {
         let lacks_offer =
             self.data.corruption.is_some() && self.corruption_under_repair().is_none();
         if follows_sender && self.needs_snapshot_at(last) && !lacks_offer {
-            self.data.corruption = None;
-            self.data.lost_database = Some(LostDatabase::Importing);
+            self.on_database_discarded();
             step.push(Effect::ImportDatabase(job_id));
         } else {
             step.push(Effect::CancelSnapshot(job_id));
@@ -77,10 +75,10 @@ impl NodeState {
 
     /// Records why a node without a database still has none.
     pub(super) fn on_install_failed(&mut self, status: &Status, now: MonoTime) {
-        if !matches!(self.data.lost_database, Some(LostDatabase::Importing)) {
+        if !self.is_importing_database() {
             return;
         }
-        self.data.lost_database = Some(LostDatabase::ImportFailed(status.message().to_owned()));
+        self.on_import_failed(status);
         if status.is(RaftError::ENOSPC) {
             self.snapshots.no_install_before = now + FULL_DISK_RETRY_DELAY;
         }
