@@ -14,6 +14,7 @@ mod releases;
 mod shape;
 mod source;
 mod statements;
+mod topics;
 mod writing;
 
 use source::{Source, repository};
