@@ -154,6 +154,7 @@ impl Admission {
             return;
         }
 
+        assert_eq!(self.queued_bytes(), 0, "a batch must not overtake queued proposals");
         let CommandBatch { payloads, queued_at, responder, .. } = batch;
         let len = payloads.len() as u64;
         state.append_payloads(payloads, &mut step.raft);

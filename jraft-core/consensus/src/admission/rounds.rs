@@ -190,6 +190,7 @@ impl RoundQueue {
             "each queued payload must have a caller"
         );
         if self.payloads.is_empty() {
+            debug_assert_eq!(self.bytes, 0, "an empty queue must count no bytes");
             // An idle group must not keep the memory of its largest burst.
             self.payloads.shrink_to(16);
             self.callers.shrink_to(16);
@@ -266,6 +267,9 @@ impl Admission {
         let base = state.last_log();
         let can_append = !state.is_log_full() && !self.is_holding_commands();
         if can_append && let Some(len) = self.queue.next_round_len(committed, base.index) {
+            assert!(len > 0, "a round must have at least one proposal");
+            // `on_evaluated` recognizes the result of an earlier leadership by this term.
+            assert_eq!(Some(base.term), self.term, "a base must be an entry of the leader's term");
             self.queue.evaluation = Evaluation::Running(base);
             state.set_preparing_entries(true);
             self.queue.overlap.on_round_started(step.raft.now);
@@ -308,6 +312,7 @@ impl Admission {
 
         let count = payloads.len();
         assert!(count > 0, "a round must evaluate at least one proposal");
+        assert!(count <= self.queue.payloads.len(), "a round must evaluate only queued proposals");
         let has_control_entry = self.queue.len_before_control_entry(count) < count;
         let last = LogIndex(base.index.0 + count as u64);
         self.queue.overlap.on_round_appended(last, has_control_entry, step.raft.now);
@@ -329,6 +334,7 @@ impl Admission {
             return;
         }
 
+        assert!(!state.has_database(), "a group with a database must evaluate its commands");
         let has_checksums = state.setup().options.raft.enable_log_entry_checksum;
         let with_checksum =
             |data: &Bytes| (data.clone(), has_checksums.then(|| LogEntry::data_checksum(data)));

@@ -17,6 +17,7 @@ use crate::node_state::NodeState;
 impl NodeState {
     /// Counts an election timeout, and diagnoses the cause once there have been several.
     pub(crate) fn count_timeout_without_leader(&mut self, step: &mut Step) {
+        debug_assert!(self.leader.is_none(), "only a node without a leader can diagnose its lack");
         self.no_leader.on_election_timeout();
         // A node that cannot join has a better explanation.
         if self.no_leader.is_prolonged() && self.join_problem().is_none() {

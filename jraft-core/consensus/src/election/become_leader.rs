@@ -26,6 +26,8 @@ impl NodeState {
         assert!(candidacy.ballot.is_granted(), "a leader must have the votes of a quorum");
         let is_own_vote_durable = self.persist.writes.is_durable(candidacy.own_vote_write_id);
         assert!(is_own_vote_durable, "a leader must have persisted its term and its vote");
+        assert!(!self.awaits_database(), "a leader must have its database");
+        assert!(self.data.divergence.is_none(), "a node whose log has diverged must not lead");
 
         step.update_timer(TimerKind::Vote, TimerAction::Stop);
         self.leader = Some(self.me().clone());

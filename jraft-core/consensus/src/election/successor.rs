@@ -87,6 +87,9 @@ impl NodeState {
 
     /// Sends TimeoutNow, which makes `peer` campaign immediately.
     pub(super) fn send_timeout_now(&self, peer: PeerId, cause: Cause, step: &mut Step) {
+        // The successor campaigns at once, so this leader must no longer serve reads on its own.
+        let uses_lease = self.leadership.required().is_requesting_lease();
+        assert!(!uses_lease, "a leader must release its lease before it sends TimeoutNow");
         let request = RaftRequest::TimeoutNow(TimeoutNowRequest {
             group: self.id().group.clone(),
             server: self.me().clone(),

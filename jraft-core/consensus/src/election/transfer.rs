@@ -105,7 +105,14 @@ impl NodeState {
         responder: Option<Responder>,
         step: &mut Step,
     ) {
+        let is_other_voter = target != *self.me() && self.conf.contains(&target);
+        assert!(is_other_voter, "the target of a transfer must be another voter");
         let leadership = self.leadership.required_mut();
+        debug_assert!(
+            leadership.change.is_none(),
+            "a transfer must not overlap a membership change"
+        );
+
         let started = step.now;
         let deadline = step.now + timeout;
         let stage = TransferStage::CatchingUp;
@@ -147,6 +154,11 @@ impl NodeState {
                 self.advance_transfer(step);
             }
             TransferStage::Draining if self.is_drained(leadership, &target, step.now) => {
+                assert_eq!(
+                    self.role,
+                    Role::Transferring,
+                    "a draining leader must reject proposals"
+                );
                 self.transfer_mut().stage = TransferStage::TimeoutNowSent;
                 self.send_timeout_now(target, cause, step);
             }

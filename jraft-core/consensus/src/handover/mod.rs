@@ -106,7 +106,9 @@ impl NodeState {
         if self.check_can_transfer().is_err() {
             return;
         }
-        self.leadership.required_mut().handover.rejected_by.push(peer);
+        let rejected_by = &mut self.leadership.required_mut().handover.rejected_by;
+        debug_assert!(!rejected_by.contains(&peer), "a handover must try each voter at most once");
+        rejected_by.push(peer);
         if let Some(successor) = self.successor_for(reason, step.now) {
             self.start_handover(reason, successor, step);
         }
@@ -142,6 +144,7 @@ impl NodeState {
     }
 
     fn start_handover(&mut self, reason: HandoverReason, successor: PeerId, step: &mut Step) {
+        debug_assert!(self.check_can_transfer().is_ok(), "a handover must not replace a transfer");
         step.record(LogEvent::HandingOver { successor: successor.clone(), reason });
         self.start_handover_transfer(successor, reason, step);
     }

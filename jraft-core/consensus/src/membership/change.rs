@@ -149,6 +149,10 @@ impl NodeState {
             return;
         }
 
+        assert!(
+            self.conf.is_stable(),
+            "a leader must leave a committed joint configuration at once"
+        );
         let (added, removed) = change.new_conf.diff(&self.conf.conf);
         match self.is_ready_to_log(leadership, change, &added, step.now) {
             Ok(true) => {}
@@ -310,6 +314,8 @@ impl NodeState {
     fn abort_change(&mut self, reason: Reason, step: &mut Step) {
         let leadership = self.leadership.required_mut();
         let change = leadership.change.take();
+        let is_logged = change.as_ref().is_some_and(|change| change.stage == ChangeStage::Logged);
+        assert!(!is_logged, "a change that may still commit must not be reported as rejected");
         leadership.drop_replicators_of_non_members(&self.conf);
         if let Some(change) = change {
             respond_to_change(change.responder, Err(ChangeError::Rejected(reason)), step);
@@ -344,14 +350,29 @@ impl NodeState {
     /// Incarnations that `entry` already has are kept.
     pub(crate) fn append_conf_entry(&mut self, mut entry: ConfigurationEntry, step: &mut Step) {
         let id = LogId::new(self.log.last().index.next(), self.term);
+        self.assert_conf_can_follow(&entry, id.index);
         self.record_incarnations(&mut entry);
         let entry = LogEntry::configuration(id, entry.to_peers());
         self.append_as_leader(vec![self.with_checksum(entry)], step);
     }
 
+    /// Asserts the two rules by which the quorums of consecutive configurations overlap. Only a
+    /// leader's first entry, which repeats the active configuration, may follow an uncommitted one.
+    fn assert_conf_can_follow(&self, entry: &ConfigurationEntry, index: LogIndex) {
+        let is_first = self.leadership.required().first_own_index_if_uncommitted() == Some(index);
+        let is_previous_committed = self.committed() >= self.conf.id.index;
+        assert!(is_first || is_previous_committed, "a configuration must follow a committed one");
+
+        let (added, removed) = entry.conf.diff(&self.conf.conf);
+        let keeps_voters = added.is_empty() && removed.is_empty();
+        assert!(keeps_voters || !entry.is_stable(), "only a joint configuration may change voters");
+    }
+
     /// Continues a membership change after the active configuration has committed, even if an
     /// earlier leader began it. Does nothing on a follower.
     pub(crate) fn on_conf_committed(&mut self, step: &mut Step) {
+        let is_committed = self.committed() >= self.conf.id.index;
+        assert!(is_committed, "a change must continue only from a committed configuration");
         let Some(leadership) = &mut self.leadership else { return };
         leadership.send_commit_index_to_removed_members(&self.conf, &self.log, step);
         leadership.drop_replicators_of_non_members(&self.conf);
@@ -366,6 +387,8 @@ impl NodeState {
         if let Some(change) =
             leadership.change.take_if(|change| change.stage == ChangeStage::Logged)
         {
+            let is_reached = change.new_conf.has_same_members(&self.log.last_conf().conf);
+            debug_assert!(is_reached, "a change must succeed only with its own members");
             respond_to_change(change.responder, Ok(self.conf.conf.clone()), step);
         }
         if !self.conf.contains(self.me()) {

@@ -65,6 +65,10 @@ impl GroupClock {
         self.offset
     }
 
+    pub(super) const fn term(&self) -> Term {
+        self.term
+    }
+
     pub(crate) fn time(&self, now: MonoTime) -> u64 {
         time_at(self.offset, now)
     }

@@ -26,6 +26,7 @@ use jraft_spi::message::{AppendEntriesRequest, AppendKind, TimeEstimate};
 
 use super::group_clock::{GroupClock, WallClocks, time_at, wall_clock_offset};
 use crate::effect::Step;
+use crate::leadership::LeaderOnly;
 use crate::node_state::NodeState;
 
 impl NodeState {
@@ -52,6 +53,7 @@ impl NodeState {
         if request.kind == AppendKind::Entries || !self.setup.has_group_time() {
             return;
         }
+        assert!(self.leadership.is_none(), "a leader must not follow the time of another node");
         let state = &mut self.shared.time;
         match (request.group_time_us, &mut state.clock) {
             // The leader has not initialized the group time yet.
@@ -136,10 +138,11 @@ impl NodeState {
     }
 
     fn set_leader_clock(&mut self, clock: Option<GroupClock>) {
+        // The next leader prefers the estimates of the latest term.
+        let is_own = clock.is_none_or(|clock| clock.term() == self.term);
+        debug_assert!(is_own, "the clock of a leader must have its term");
         self.shared.time.clock = clock;
-        if let Some(leadership) = &mut self.leadership {
-            leadership.outbound.group_clock = clock;
-        }
+        self.leadership.required_mut().outbound.group_clock = clock;
     }
 
     /// Returns a readiness problem if this member is still waiting for the group time.

@@ -196,6 +196,7 @@ impl NodeState {
     /// Called when this leader steps down. Keeps the current common version in effect until the
     /// next leader announces one. The group time continues by itself.
     pub(crate) fn retain_shared_state(&mut self) {
+        debug_assert!(self.leadership.is_none(), "the leadership must have ended");
         self.shared.announced_version = AnnouncedVersion {
             versions: self.shared.common_version.versions(),
             committed: self.committed(),
@@ -216,6 +217,8 @@ impl NodeState {
             // The leader announces these versions in its heartbeats.
             leadership.outbound.versions = version.versions();
         }
+        let is_supported = version.versions().min(own_versions) == version.versions();
+        assert!(is_supported, "the common version must not exceed this node's own");
         if *self.shared.common_version != version {
             self.shared.common_version = Arc::new(version);
         }

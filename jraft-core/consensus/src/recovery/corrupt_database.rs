@@ -108,6 +108,7 @@ impl NodeState {
         let Some(leadership) = self.leadership.as_mut().filter(|_| term == self.term) else {
             return;
         };
+        debug_assert!(leadership.is_checking_database, "a check must complete only once");
         leadership.is_checking_database = false;
         if let Err(status) = result {
             self.on_export_failed(status, step);

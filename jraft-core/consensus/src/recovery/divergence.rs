@@ -11,6 +11,7 @@ use jraft_spi::{Cause, LogIndex, PeerId};
 use crate::effect::{ReplyTo, Step};
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
+use crate::node_status::Role;
 use crate::reason::Reason;
 use crate::replication::deferred::Deferred;
 
@@ -24,6 +25,12 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) {
+        assert_eq!(
+            self.role,
+            Role::Follower,
+            "only a follower compares its log with that of a leader"
+        );
+        assert!(index <= self.committed(), "only a committed entry can diverge");
         let divergence = LogDivergence { leader: leader.clone(), index };
         self.mark_meta_changed();
         self.data.divergence = Some(divergence.clone());

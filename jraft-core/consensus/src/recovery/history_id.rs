@@ -186,6 +186,11 @@ impl NodeState {
 
     /// Chooses the history ID that this new leader sends to its peers, and records in its log.
     pub(crate) fn lead_history(&mut self, now: MonoTime) {
+        // The last entry may become the fork point, so it must be that of an earlier leader.
+        assert!(
+            self.log.last().term < self.term,
+            "a leader must choose its history ID before it appends"
+        );
         let history_id = self.history_id_for_leader(now);
         self.leadership.required_mut().outbound.history_id = history_id;
         self.data.leader_history_id = history_id;
@@ -249,6 +254,8 @@ impl NodeState {
     /// Forks the history: this node continues without members that may have newer entries, and
     /// rejects them from now on.
     pub(crate) fn fork_history_id(&mut self, step: &mut Step) {
+        // Without one, `history_id` would discard the fork as stripped by a SOFAJRaft leader.
+        assert!(self.membership.forced_conf.is_some(), "a fork must have a forced configuration");
         self.mark_meta_changed();
         self.data.history_id = self.history_id().child(self.log.last());
         self.data.leader_history_id = HistoryId::UNKNOWN;

@@ -31,6 +31,7 @@ use jraft_spi::{ConfigurationEntry, PeerId, PeerMap};
 use crate::effect::Step;
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
+use crate::node_status::Role;
 use crate::reason::Reason;
 
 /// The incarnations reported in one term.
@@ -141,6 +142,7 @@ impl NodeState {
     /// excludes the node from quorums, and later readmits it. This node rejects requests until the
     /// incarnation is persisted.
     pub(crate) fn renew_incarnation(&mut self, step: &Step) {
+        assert_eq!(self.role, Role::Follower, "a leader or a candidate must keep its incarnation");
         self.mark_meta_changed();
         self.data.incarnation = self.generate_id(step.now);
         self.data.lost_data = true;

@@ -60,6 +60,7 @@ impl NodeState {
 
     /// Records that this node gives up its database, corrupt or not, to import the leader's.
     pub(crate) fn on_database_discarded(&mut self) {
+        assert_eq!(self.role, Role::Follower, "only a follower may discard its database");
         self.data.corruption = None;
         self.data.lost_database = Some(LostDatabase::Importing);
     }
@@ -71,6 +72,7 @@ impl NodeState {
 
     /// Records why the import has failed. This node remains without a database.
     pub(crate) fn on_import_failed(&mut self, status: &Status) {
+        debug_assert!(self.is_importing_database(), "only a running import can fail");
         self.data.lost_database = Some(LostDatabase::ImportFailed(status.message().to_owned()));
     }
 

@@ -148,6 +148,7 @@ impl NodeState {
 
     /// Excludes a voter from the quorum until `incarnation` is readmitted, and resets its progress.
     fn exclude_voter(&mut self, peer: &PeerId, incarnation: u64, step: &mut Step) {
+        debug_assert_ne!(incarnation, 0, "no configuration could readmit an unknown incarnation");
         step.record(LogEvent::DataLoss(peer.clone()));
         let leadership = self.leadership.required_mut();
         if !leadership.awaiting_readmission.contains(peer) {
@@ -163,6 +164,11 @@ impl NodeState {
     /// The module documentation explains why this is safe.
     pub(crate) fn readmit_voter(&mut self, step: &mut Step) {
         let Some(peer) = self.voter_to_readmit(step.now) else { return };
+        debug_assert!(self.conf.contains(&peer), "only a voter can be readmitted");
+        debug_assert!(
+            self.awaiting_readmission().contains(&peer),
+            "an excluded voter must be listed"
+        );
         let leadership = self.leadership.required_mut();
         let replicator = leadership
             .replicators
@@ -180,8 +186,10 @@ impl NodeState {
         let mut entry =
             ConfigurationEntry::new(LogId::NONE, conf, Configuration::new(other_voters, learners));
         entry.record_incarnation(&peer, incarnation);
-        step.record(LogEvent::VoterReadmitted(peer));
+        step.record(LogEvent::VoterReadmitted(peer.clone()));
         self.append_conf_entry(entry, step);
+        let recorded = self.log.last_conf().incarnation(&peer);
+        debug_assert_eq!(recorded, Some(incarnation), "a readmission must record the incarnation");
     }
 
     /// Returns a voter that has caught up after data loss and can be readmitted now. Readmissions
