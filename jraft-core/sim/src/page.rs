@@ -1,8 +1,7 @@
 //! The HTML timeline of a failure: one file with a column per member and a row per event.
 
-use std::fmt::{Display, Write as _};
-
 use jraft_core::PeerId;
+use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use crate::plan::Plan;
 use crate::rows::{MemberState, Row, RowKind, headlines};
@@ -24,43 +23,46 @@ pub(crate) struct Page<'a> {
 
 impl Page<'_> {
     pub(crate) fn render(&self) -> String {
-        let test = escape_html(self.test);
-        let violation = escape_html(self.violation);
-        let seed = self.plan.seed;
-        let plan = escape_html(&self.plan.to_string());
-        let mut page = format!(
-            "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
-             <meta name=\"viewport\" content=\"width=device-width\">\n<title>{test}</title>\n\
-             <style>\n{style}</style>\n<h1>{test}</h1>\n<p class=\"bad\">{violation}</p>\n",
-            style = include_str!("page.css"),
-        );
-        self.append_headlines(&mut page);
-        append(
-            &mut page,
-            format_args!(
-                "<details><summary>Plan for seed {seed}</summary><pre>{plan}</pre></details>\n{LEGEND}"
-            ),
-        );
-        self.append_table(&mut page);
-        page.push_str("</html>\n");
-        page
+        let page = html! {
+            (DOCTYPE)
+            html lang="en" {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width";
+                title { (self.test) }
+                style { (PreEscaped(include_str!("page.css"))) }
+                h1 { (self.test) }
+                p class="bad" { (self.violation) }
+                (self.summary())
+                details {
+                    summary { "Plan for seed " (self.plan.seed) }
+                    pre { (self.plan) }
+                }
+                (legend())
+                (self.table())
+            }
+        };
+        page.into_string()
     }
 
-    /// Appends the summary: links to the latest leader changes and faults, and to the violation.
-    fn append_headlines(&self, page: &mut String) {
-        page.push_str("<h2>Summary</h2>\n<ul class=\"short\">\n");
-        for (row_index, row) in headlines(self.rows) {
-            let time = format_millis(row.at);
-            let text = escape_html(&row.headline());
-            append(page, format_args!("<li><a href=\"#{row_index}\">{time} ms</a> {text}</li>\n"));
-        }
-        page.push_str("</ul>\n");
-        if self.rows.iter().all(|row| row.kind != RowKind::Fault) {
-            page.push_str("<p>No faults were injected.</p>\n");
+    /// Returns the links to the latest leader changes and faults, and to the violation.
+    fn summary(&self) -> Markup {
+        html! {
+            h2 { "Summary" }
+            ul class="short" {
+                @for (row_index, row) in headlines(self.rows) {
+                    li {
+                        a href={ "#" (row_index) } { (format_millis(row.at)) " ms" }
+                        " " (row.headline())
+                    }
+                }
+            }
+            @if self.rows.iter().all(|row| row.kind != RowKind::Fault) {
+                p { "No faults were injected." }
+            }
         }
     }
 
-    fn append_table(&self, page: &mut String) {
+    fn table(&self) -> Markup {
         let mut detail_count = 0;
         let mut other_count = 0;
         let mut visible_rows = Vec::new();
@@ -74,34 +76,55 @@ impl Page<'_> {
         }
         visible_rows.reverse();
 
-        if other_count > MAX_ROWS {
-            append(
-                page,
-                format_args!("<p>The first {} rows are omitted.</p>\n", other_count - MAX_ROWS),
-            );
+        html! {
+            @if other_count > MAX_ROWS {
+                p { "The first " (other_count - MAX_ROWS) " rows are omitted." }
+            }
+            table {
+                thead {
+                    tr {
+                        th { "ms" }
+                        @for (node, peer_id) in self.peer_ids.iter().enumerate() {
+                            th { "node " (node) " (" (peer_id.endpoint()) ")" }
+                        }
+                    }
+                }
+                @for (row_index, row) in visible_rows {
+                    (table_row(row_index, row))
+                }
+            }
         }
-        page.push_str("<table>\n<thead><tr><th>ms</th>");
-        for (node, peer_id) in self.peer_ids.iter().enumerate() {
-            let name = escape_html(&peer_id.endpoint().to_string());
-            append(page, format_args!("<th>node {node} ({name})</th>"));
-        }
-        page.push_str("</tr></thead>\n");
-        for (row_index, row) in visible_rows {
-            append_row(page, row_index, row);
-        }
-        page.push_str("</table>\n");
     }
 }
 
-/// The legend above the table.
-const LEGEND: &str = "<h2>All events</h2>\n\
-    <p>Each column is a node. A log entry is shown, with its command and reply, on the node that applied it first. \
-    <b>+2.0 ms</b>: this node applied the same entry that much later.</p>\n\
-    <p class=\"key\"><span class=\"leader\">leader</span><span class=\"candidate\">candidate</span>\
-    <span class=\"down\">down</span><span class=\"fault\">fault</span><span class=\"violation\">violation</span></p>\n\
-    <p><label><input type=\"checkbox\" id=\"details\"> Show messages between nodes, and their logs</label></p>\n\
-    <p class=\"help\"><code>-&gt; Append b:1 t4 7@2 +3 c5</code>: sends three entries to b:1, in term 4. The entry before them has \
-    index 7 and term 2, and the commit index is 5. <code>ack</code> and <code>nack</code> are responses. Quoted text is the node's log output.</p>\n";
+/// Returns the legend above the table.
+fn legend() -> Markup {
+    html! {
+        h2 { "All events" }
+        p {
+            "Each column is a node. A log entry is shown, with its command and reply, on the node "
+            "that applied it first. " b { "+2.0 ms" }
+            ": this node applied the same entry that much later."
+        }
+        p class="key" {
+            @for class in ["leader", "candidate", "down", "fault", "violation"] {
+                span class=(class) { (class) }
+            }
+        }
+        p {
+            label {
+                input type="checkbox" id="details";
+                " Show messages between nodes, and their logs"
+            }
+        }
+        p class="help" {
+            code { "-> Append b:1 t4 7@2 +3 c5" } ": sends three entries to b:1, in term 4. "
+            "The entry before them has index 7 and term 2, and the commit index is 5. "
+            code { "ack" } " and " code { "nack" } " are responses. "
+            "Quoted text is the node's log output."
+        }
+    }
+}
 
 /// Formats nanoseconds as milliseconds.
 pub(crate) fn format_millis(nanos: u64) -> String {
@@ -128,50 +151,33 @@ const fn state_class(state: MemberState) -> &'static str {
     }
 }
 
-fn append_row(page: &mut String, row_index: usize, row: &Row) {
+fn table_row(row_index: usize, row: &Row) -> Markup {
     let class = row_class(row.kind);
-    append(
-        page,
-        format_args!("<tr class=\"{class}\" id=\"{row_index}\"><td>{}</td>", format_millis(row.at)),
-    );
-    // An event that concerns the whole group spans all columns.
-    if let Some(text) = &row.global_text {
-        let columns = row.cells.len();
-        let text = escape_html(text);
-        append(
-            page,
-            format_args!("<td class=\"{class}\" colspan=\"{columns}\">{text}</td></tr>\n"),
-        );
-        return;
+    html! {
+        tr class=(class) id=(row_index) {
+            td { (format_millis(row.at)) }
+            // An event that concerns the whole group spans all columns.
+            @if let Some(text) = &row.global_text {
+                td class=(class) colspan=(row.cells.len()) { (text) }
+            } @else {
+                @for (node, (state, text)) in row.states.iter().zip(&row.cells).enumerate() {
+                    (table_cell(row, node, *state, text.as_deref()))
+                }
+            }
+        }
     }
-    for (node, (state, cell)) in row.states.iter().zip(&row.cells).enumerate() {
-        let role = state_class(*state);
-        let Some(text) = cell else {
-            append(page, format_args!("<td class=\"{role}\"></td>"));
-            continue;
-        };
-        // A command's text appears only in the column of the node that applied it first. The other
-        // columns show how much later their node applied it.
-        let shows_delay = row.kind == RowKind::Command && row.first_node != Some(node);
-        let delay_class = if shows_delay { " late" } else { "" };
-        append(
-            page,
-            format_args!(
-                "<td class=\"{role} {class}{delay_class}\" data-node=\"{node}\">{}</td>",
-                escape_html(text)
-            ),
-        );
-    }
-    page.push_str("</tr>\n");
 }
 
-fn append(page: &mut String, text: impl Display) {
-    // Writing to a `String` cannot fail.
-    let _ = write!(page, "{text}");
-}
-
-fn escape_html(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+fn table_cell(row: &Row, node: usize, state: MemberState, text: Option<&str>) -> Markup {
+    let role = state_class(state);
+    let Some(text) = text else { return html! { td class=(role) {} } };
+    // A command's text appears only in the column of the node that applied it first. The other
+    // columns show how much later their node applied it.
+    let shows_delay = row.kind == RowKind::Command && row.first_node != Some(node);
+    let delay_class = if shows_delay { " late" } else { "" };
+    html! {
+        td class={ (role) " " (row_class(row.kind)) (delay_class) } data-node=(node) { (text) }
+    }
 }
 
 #[cfg(test)]
