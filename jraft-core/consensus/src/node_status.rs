@@ -96,8 +96,8 @@ pub struct NodeStatus {
     pub committed: LogIndex,
     /// The applied index.
     pub applied: LogIndex,
-    /// The last entry included in the newest snapshot. For a state machine
-    /// on disk, that is usually a checkpoint, which is not a backup.
+    /// The last entry included in the newest snapshot. For a `StoredApp`, that is usually a
+    /// checkpoint, which is not a backup.
     pub snapshot: LogId,
     /// The progress of the snapshot being saved or installed, if any.
     pub snapshot_progress: Option<SnapshotProgress>,

@@ -10,8 +10,8 @@
 //!
 //! 1. A handle pushes the command onto the member's bounded FIFO queue ([`forward::queue`]).
 //! 2. The member's [`forward::sender`] sends everything that is queued to the leader as one batch.
-//!    It waits only while the queue is growing, for at most 200 us, and keeps several batches in
-//!    flight. The leader's own commands take the same path, without the RPC.
+//!    It keeps several batches in flight. The leader's own commands take the same path, without the
+//!    RPC.
 //! 3. The [`forward::leader`] validates the batch and appends it as a whole. It responds once the
 //!    batch is committed, which advances the sender's commit index.
 //! 4. The sender's own state machine applies the command and produces the reply ([`apply`],
