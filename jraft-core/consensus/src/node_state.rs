@@ -2,7 +2,8 @@
 //!
 //! [`NodeState`] corresponds to the fields of `NodeImpl` in SOFAJRaft. Its first fields are those
 //! of the Raft paper: the role, the term, the vote and the log. Each of the others belongs to one
-//! topic module, whose `impl NodeState` blocks contain the handlers of that topic.
+//! topic module, whose `impl NodeState` blocks contain the handlers of that topic. Any handler may
+//! read such a field, but only its own topic assigns to it, which `tests/tidy` checks.
 //!
 //! Every handler receives a [`Step`], which holds the current time and collects the effects, such
 //! as messages to send.
@@ -16,9 +17,10 @@ use jraft_spi::{
     Term,
 };
 
+use super::diagnosis::no_leader::NoLeader;
 use super::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
 use super::election::ElectionState;
-use super::election::priority::Priority;
+use super::handover::Handover;
 use super::health::HealthState;
 use super::leadership::Leadership;
 use super::log::{EntrySlice, Log, Retention};
@@ -67,6 +69,8 @@ pub struct NodeState {
     /// The fatal error that stopped this node.
     pub(super) error: Option<Status>,
     pub(super) election: ElectionState,
+    pub(super) handover: Handover,
+    pub(super) no_leader: NoLeader,
     /// Tracks writes to disk, and the messages that wait for them.
     pub(super) persist: PersistState,
     pub(super) membership: MembershipState,
@@ -108,15 +112,10 @@ impl NodeState {
         let conf = Self::active_conf(&log, &initial_conf, meta.forced_conf.as_ref());
         Self {
             election: ElectionState::new(&setup, &conf, now),
+            handover: Handover::default(),
+            no_leader: NoLeader::default(),
             persist,
-            membership: MembershipState {
-                initial_conf,
-                forced_conf: meta.forced_conf.clone(),
-                confirmed_as: meta.confirmed_as.clone(),
-                listens_until: MonoTime::default(),
-                join_problem: None,
-                is_join_refused: false,
-            },
+            membership: MembershipState::new(initial_conf, &meta),
             data,
             shared: SharedState::default(),
             read: ReadState::new(meta.longest_lease_ms, now),
@@ -189,20 +188,12 @@ impl NodeState {
             step.update_timer(TimerKind::Election, TimerAction::Stop);
         }
 
-        self.election.priority =
-            Priority::new(&self.setup, &self.conf, /* lost_leader */ None);
+        self.election.reset_priority(&self.setup, &self.conf, /* lost_leader */ None);
         let last = self.log.last().index;
         if let Some(leadership) = &mut self.leadership {
             leadership.add_member_replicators(&self.conf, last, step.now);
             self.update_common_version();
         }
-    }
-
-    /// Activates a configuration that is not in the log.
-    pub(super) fn force_conf(&mut self, members: Configuration, step: &mut Step) {
-        self.mark_meta_changed();
-        self.membership.forced_conf = Some(ForcedConfiguration { members, up_to_term: self.term });
-        self.reload_conf(step);
     }
 
     /// Returns the Raft role, or the stage of the life cycle if the node is not active.
@@ -332,7 +323,7 @@ impl NodeState {
     /// If this node has had no leader for a long time, returns the likely cause.
     #[inline]
     pub const fn no_leader_diagnosis(&self) -> Option<&Status> {
-        self.election.no_leader.diagnosis()
+        self.no_leader.diagnosis()
     }
 
     /// Returns whether this node has entries or a snapshot. A node with neither may campaign only

@@ -6,7 +6,6 @@ use jraft_spi::env::MonoTime;
 
 use super::Candidacy;
 use super::latency::VoteLatency;
-use super::no_leader::NoLeader;
 use crate::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
 use crate::leadership::{LeaderOnly, Leadership};
 use crate::node_state::NodeState;
@@ -27,11 +26,13 @@ impl NodeState {
         assert!(candidacy.ballot.is_granted(), "a leader must have the votes of a quorum");
         let is_own_vote_durable = self.persist.writes.is_durable(candidacy.own_vote_write_id);
         assert!(is_own_vote_durable, "a leader must have persisted its term and its vote");
+        assert!(!self.awaits_database(), "a leader must have its database");
+        assert!(self.data.divergence.is_none(), "a node whose log has diverged must not lead");
 
         step.update_timer(TimerKind::Vote, TimerAction::Stop);
         self.leader = Some(self.me().clone());
         // Discard what is known about the period without a leader.
-        self.election.no_leader = NoLeader::default();
+        self.no_leader.on_new_leader();
         self.election.vote_latency = VoteLatency::default();
         self.change_role(Role::Leader, self.term, Reason::Elected, step);
 

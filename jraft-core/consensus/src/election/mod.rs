@@ -11,11 +11,12 @@
 //! | `become_leader.rs` | entering and leaving the leader role |
 //! | `step_down.rs` | the leader's periodic check of its quorum |
 //! | `transfer.rs`, `successor.rs` | leadership transfer, and the choice of its target |
-//! | `handover/` | when a leader transfers its leadership on its own |
 //! | `priority.rs` | election priorities |
 //! | `early.rs` | campaigning at once when the leader's process has exited |
 //! | `reset_timeout.rs` | changing the election timeout of a running node |
-//! | `no_leader.rs`, `trace.rs` | diagnostics: why there is no leader, and each step of an election |
+//!
+//! [`handover`](crate::handover) decides when a leader transfers its leadership on its own, and
+//! [`diagnosis`](crate::diagnosis) explains elections to the operator.
 //!
 //! # Campaigns
 //!
@@ -76,14 +77,11 @@
 pub(crate) mod become_leader;
 pub(crate) mod campaign;
 pub(crate) mod early;
-pub mod handover;
 pub(crate) mod latency;
-pub(crate) mod no_leader;
 pub(crate) mod priority;
 mod reset_timeout;
 pub(crate) mod step_down;
 pub(crate) mod successor;
-pub mod trace;
 pub(crate) mod transfer;
 pub(crate) mod vote;
 
@@ -93,9 +91,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::message::RequestVoteResponse;
 use jraft_spi::{Ballot, ConfigurationEntry, PeerId, Term};
 
-use self::handover::Handover;
 use self::latency::VoteLatency;
-use self::no_leader::NoLeader;
 use self::priority::Priority;
 use super::effect::SentRequest;
 use super::ids::WriteId;
@@ -122,15 +118,11 @@ pub(super) struct ElectionState {
     pub(super) candidacy: Option<Candidacy>,
     /// How long votes have taken, and therefore how long a candidate waits for them.
     pub(super) vote_latency: VoteLatency,
-    /// Tracks why this node has no leader, for diagnostics.
-    pub(super) no_leader: NoLeader,
     /// The last candidate with a non-empty log, and when it requested a vote. That proves that the
     /// group already exists, so a node without data must not help to bootstrap a second group.
     pub(super) candidate_with_log: Option<(PeerId, MonoTime)>,
     /// Decides in which rounds this node's election priority allows it to campaign.
     pub(super) priority: Priority,
-    /// The backoff between handovers, and the measurements that they depend on.
-    pub(super) handover: Handover,
 }
 
 impl ElectionState {
@@ -143,11 +135,49 @@ impl ElectionState {
             pre_vote_grant: PreVoteGrant::new(setup.timing.election_timeout),
             candidacy: None,
             vote_latency: VoteLatency::default(),
-            no_leader: NoLeader::default(),
             candidate_with_log: None,
             priority: Priority::new(setup, conf, /* lost_leader */ None),
-            handover: Handover::default(),
         }
+    }
+
+    /// Makes the election timeout count from `now`.
+    pub(super) const fn restart_timeout(&mut self, now: MonoTime) {
+        self.last_leader_contact = now;
+    }
+
+    /// Records a request from the current leader, which restarts the election timeout.
+    pub(super) const fn on_leader_request(&mut self, arrived_at: MonoTime, now: MonoTime) {
+        self.restart_timeout(now);
+        self.last_leader_request_arrival = arrived_at;
+    }
+
+    /// Lets this node campaign before its election timeout, until an election begins in `term`.
+    pub(super) const fn allow_early_campaign(&mut self, term: Term) {
+        self.early_campaign_term = Some(term);
+    }
+
+    /// Abandons the pre-vote or the election that is in progress.
+    pub(super) fn end_campaign(&mut self) {
+        self.candidacy = None;
+        self.pre_vote = None;
+    }
+
+    /// Records that this node has begun to follow a leader.
+    pub(super) fn on_new_leader(&mut self, setup: &Setup, conf: &ConfigurationEntry) {
+        // Late pre-vote responses must not start an election.
+        self.pre_vote = None;
+        self.vote_latency = VoteLatency::default();
+        self.reset_priority(setup, conf, /* lost_leader */ None);
+    }
+
+    /// Starts the rounds of the election priorities again, without waiting for `lost_leader`.
+    pub(super) fn reset_priority(
+        &mut self,
+        setup: &Setup,
+        conf: &ConfigurationEntry,
+        lost_leader: Option<&PeerId>,
+    ) {
+        self.priority = Priority::new(setup, conf, lost_leader);
     }
 }
 

@@ -21,6 +21,7 @@ use jraft_spi::rpc::RpcError;
 use jraft_spi::{Cause, PeerId};
 
 use crate::effect::{Effect, FsmNotice, Responder, SentRequest, Step};
+use crate::handover::reason::HandoverReason;
 use crate::leadership::{LeaderOnly, Leadership, Transfer, TransferStage};
 use crate::node_state::NodeState;
 use crate::node_status::Role;
@@ -66,7 +67,7 @@ impl NodeState {
 
     /// Fails unless this node is the leader, and neither a transfer nor a membership change is in
     /// progress.
-    pub(super) fn check_can_transfer(&self) -> Result<(), Reason> {
+    pub(crate) fn check_can_transfer(&self) -> Result<(), Reason> {
         let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
         if leadership.transfer.is_some() {
             return Err(Reason::TransferInProgress);
@@ -85,6 +86,17 @@ impl NodeState {
         self.start_transfer(target, timeout, cause, /* responder */ None, step);
     }
 
+    /// Like [`Self::start_own_transfer`], for a [handover](crate::handover).
+    pub(crate) fn start_handover_transfer(
+        &mut self,
+        target: PeerId,
+        reason: HandoverReason,
+        step: &mut Step,
+    ) {
+        self.start_own_transfer(target, reason.cause(), step);
+        self.transfer_mut().handover = Some(reason);
+    }
+
     fn start_transfer(
         &mut self,
         target: PeerId,
@@ -93,7 +105,14 @@ impl NodeState {
         responder: Option<Responder>,
         step: &mut Step,
     ) {
+        let is_other_voter = target != *self.me() && self.conf.contains(&target);
+        assert!(is_other_voter, "the target of a transfer must be another voter");
         let leadership = self.leadership.required_mut();
+        debug_assert!(
+            leadership.change.is_none(),
+            "a transfer must not overlap a membership change"
+        );
+
         let started = step.now;
         let deadline = step.now + timeout;
         let stage = TransferStage::CatchingUp;
@@ -135,6 +154,11 @@ impl NodeState {
                 self.advance_transfer(step);
             }
             TransferStage::Draining if self.is_drained(leadership, &target, step.now) => {
+                assert_eq!(
+                    self.role,
+                    Role::Transferring,
+                    "a draining leader must reject proposals"
+                );
                 self.transfer_mut().stage = TransferStage::TimeoutNowSent;
                 self.send_timeout_now(target, cause, step);
             }
@@ -181,7 +205,7 @@ impl NodeState {
             && leadership.is_lease_released(successor, &self.conf, now)
     }
 
-    pub(super) fn transfer_mut(&mut self) -> &mut Transfer {
+    fn transfer_mut(&mut self) -> &mut Transfer {
         let transfer = self.leadership.required_mut().transfer.as_mut();
         transfer.expect("a transfer must be in progress")
     }
@@ -221,7 +245,7 @@ impl NodeState {
         let Some(transfer) = transfer else { return };
         if let Some(reason) = transfer.handover {
             let timeout = self.timing().election_timeout;
-            self.election.handover.backoff.on_handed_over(reason, timeout, step.now);
+            self.handover.backoff.on_handed_over(reason, timeout, step.now);
         }
         if let Some(responder) = transfer.responder {
             step.push(Effect::Respond { responder, result: Ok(()) });

@@ -10,7 +10,7 @@ use jraft_spi::message::{
 };
 use jraft_spi::{LogId, PeerId, Term};
 
-use super::trace::ElectionEvent;
+use crate::diagnosis::trace::ElectionEvent;
 use crate::effect::{ReplyTo, Step};
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
@@ -109,7 +109,7 @@ impl NodeState {
             && self.voted_for.as_ref() == Some(candidate);
         if granted && self.leader.is_none() {
             // The candidate can win only from now on, so its time begins here.
-            self.election.last_leader_contact = step.now;
+            self.election.restart_timeout(step.now);
             self.election.pre_vote_grant.grant(candidate, step.now);
         }
         self.respond_to_vote(reply, (!granted).then_some(VoteRejection::AlreadyVoted), step);
@@ -251,7 +251,7 @@ impl NodeState {
             cause: request.cause,
         });
         let timeout = self.timing().election_timeout;
-        self.election.handover.backoff.on_timeout_now(timeout, step.now);
+        self.handover.backoff.on_timeout_now(timeout, step.now);
         self.elect_self(Reason::TimeoutNow, step);
         assert_eq!(self.role, Role::Candidate, "a node that accepts TimeoutNow must campaign");
     }

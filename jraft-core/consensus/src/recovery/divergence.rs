@@ -11,6 +11,7 @@ use jraft_spi::{Cause, LogIndex, PeerId};
 use crate::effect::{ReplyTo, Step};
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
+use crate::node_status::Role;
 use crate::reason::Reason;
 use crate::replication::deferred::Deferred;
 
@@ -24,6 +25,12 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) {
+        assert_eq!(
+            self.role,
+            Role::Follower,
+            "only a follower compares its log with that of a leader"
+        );
+        assert!(index <= self.committed(), "only a committed entry can diverge");
         let divergence = LogDivergence { leader: leader.clone(), index };
         self.mark_meta_changed();
         self.data.divergence = Some(divergence.clone());
@@ -35,11 +42,17 @@ impl NodeState {
         step.reject(reply, Reason::CommittedConflict(divergence));
     }
 
+    /// Forgets the divergence, because the operator has chosen this node's log. The caller must
+    /// fork the history, which persists this change too.
+    pub(crate) fn clear_divergence(&mut self) {
+        self.data.divergence = None;
+    }
+
     /// Reports a persisted divergence at startup. Returns whether there is one.
     pub(crate) fn report_if_log_diverged(&mut self, step: &mut Step) -> bool {
         let Some(divergence) = &self.data.divergence else { return false };
         let reason = Reason::CommittedConflict(divergence.clone()).status();
-        self.election.no_leader.set_diagnosis(&reason);
+        self.no_leader.set_diagnosis(&reason);
         step.record(LogEvent::NoLeader(reason, Cause::Unknown));
         true
     }

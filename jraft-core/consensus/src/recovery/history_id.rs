@@ -156,7 +156,7 @@ impl NodeState {
                 self.forget_leader(&Reason::LeaderLost(leader), step);
             }
             let reason = Reason::HistoryIdMismatch(self.id().clone(), mismatch);
-            self.election.no_leader.on_leader_rejected(sender, &reason.status());
+            self.no_leader.on_leader_rejected(sender, &reason.status());
         }
         self.check_sender(sender, sender_id, step)
     }
@@ -181,17 +181,16 @@ impl NodeState {
         self.data.leader_history_id = leader_id;
         // A node that catches up receives configurations from before the fork. They must not end
         // its forced configuration, or it could campaign with the members of the old history.
-        if self.has_forced_conf()
-            && let Some(forced_conf) = &mut self.membership.forced_conf
-            && forced_conf.up_to_term < leader_id.fork.term
-        {
-            forced_conf.up_to_term = leader_id.fork.term;
-            self.mark_meta_changed();
-        }
+        self.extend_forced_conf(leader_id.fork.term);
     }
 
     /// Chooses the history ID that this new leader sends to its peers, and records in its log.
     pub(crate) fn lead_history(&mut self, now: MonoTime) {
+        // The last entry may become the fork point, so it must be that of an earlier leader.
+        assert!(
+            self.log.last().term < self.term,
+            "a leader must choose its history ID before it appends"
+        );
         let history_id = self.history_id_for_leader(now);
         self.leadership.required_mut().outbound.history_id = history_id;
         self.data.leader_history_id = history_id;
@@ -243,17 +242,11 @@ impl NodeState {
     pub(crate) fn adopt_committed_history_id(&mut self) {
         let committed_conf = self.log.conf_at(self.committed());
         let committed_id = committed_conf.history_id;
-        let term = committed_conf.id.term;
-        if let Some(forced_conf) = &self.membership.forced_conf
-            && forced_conf.up_to_term < term
-        {
-            self.membership.forced_conf = None;
-            self.persist.membership_changed = true;
-        }
+        self.drop_forced_conf_before(committed_conf.id.term);
 
         let stored = self.data.history_id;
         if committed_id != stored && supersedes(committed_id, stored) {
-            self.persist.membership_changed = true;
+            self.mark_membership_changed();
             self.data.history_id = committed_id;
         }
     }
@@ -261,6 +254,8 @@ impl NodeState {
     /// Forks the history: this node continues without members that may have newer entries, and
     /// rejects them from now on.
     pub(crate) fn fork_history_id(&mut self, step: &mut Step) {
+        // Without one, `history_id` would discard the fork as stripped by a SOFAJRaft leader.
+        assert!(self.membership.forced_conf.is_some(), "a fork must have a forced configuration");
         self.mark_meta_changed();
         self.data.history_id = self.history_id().child(self.log.last());
         self.data.leader_history_id = HistoryId::UNKNOWN;

@@ -18,7 +18,7 @@
 //! candidate has its database.
 
 use jraft_spi::message::AppendEntriesResponse;
-use jraft_spi::{Cause, LogIndex};
+use jraft_spi::{Cause, LogIndex, Status};
 
 use crate::effect::{RequestKind, SentRequest, Step};
 use crate::log_event::LogEvent;
@@ -58,10 +58,34 @@ impl NodeState {
         self.awaits_database().then(|| self.snapshots.last.index.max(self.committed()))
     }
 
+    /// Records that this node gives up its database, corrupt or not, to import the leader's.
+    pub(crate) fn on_database_discarded(&mut self) {
+        assert_eq!(self.role, Role::Follower, "only a follower may discard its database");
+        self.data.corruption = None;
+        self.data.lost_database = Some(LostDatabase::Importing);
+    }
+
+    /// Returns whether this node has discarded its database, and the import has not ended yet.
+    pub(crate) const fn is_importing_database(&self) -> bool {
+        matches!(self.data.lost_database, Some(LostDatabase::Importing))
+    }
+
+    /// Records why the import has failed. This node remains without a database.
+    pub(crate) fn on_import_failed(&mut self, status: &Status) {
+        debug_assert!(self.is_importing_database(), "only a running import can fail");
+        self.data.lost_database = Some(LostDatabase::ImportFailed(status.message().to_owned()));
+    }
+
+    /// Records that a snapshot from the leader is published, and will replace the database.
+    pub(crate) fn on_replacement_published(&mut self) {
+        self.data.lost_database = None;
+        self.data.corruption = None;
+    }
+
     /// Reports a lost database at startup.
     pub(crate) fn report_if_database_lost(&mut self, step: &mut Step) {
         let Some(reason) = self.lost_database_reason() else { return };
-        self.election.no_leader.set_diagnosis(&reason.status());
+        self.no_leader.set_diagnosis(&reason.status());
         step.record(LogEvent::NoLeader(reason.status(), Cause::Unknown));
     }
 

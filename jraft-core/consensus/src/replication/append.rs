@@ -136,8 +136,7 @@ impl NodeState {
         now: MonoTime,
     ) {
         self.follow_history(history_id);
-        self.election.last_leader_contact = now;
-        self.election.last_leader_request_arrival = arrived_at;
+        self.election.on_leader_request(arrived_at, now);
     }
 
     fn accept_entries(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
@@ -355,7 +354,7 @@ impl NodeState {
         }
         let reason = Reason::StartMethodMismatch { node: self.id().clone(), own, leader };
         if self.leader.is_none() {
-            self.election.no_leader.on_leader_rejected(&request.server, &reason.status());
+            self.no_leader.on_leader_rejected(&request.server, &reason.status());
         }
         Err(reason)
     }

@@ -4,11 +4,8 @@
 use jraft_spi::storage::RaftMeta;
 use jraft_spi::{LogIndex, PeerId, Term};
 
-use super::deferred::Deferred;
 use crate::effect::{Effect, LogChange, Step, Write};
-use crate::ids::JobId;
 use crate::node_state::NodeState;
-use crate::snapshot::InterruptedInstall;
 
 impl NodeState {
     /// Sets the term and the vote. No other function may change them. They are persisted before any
@@ -22,16 +19,6 @@ impl NodeState {
         self.voted_for = voted_for;
     }
 
-    /// Persists `duration_ms` as the duration of the longest lease that this node has granted, if
-    /// it exceeds the persisted value. The node sends its next response only after that write is
-    /// durable.
-    pub(crate) fn persist_lease_duration(&mut self, duration_ms: u64) {
-        if duration_ms > self.read.persisted_lease_ms {
-            self.mark_meta_changed();
-            self.read.persisted_lease_ms = duration_ms;
-        }
-    }
-
     /// Marks `RaftMeta` as changed. `persist_meta` issues the write later, but its ID is allocated
     /// now, which lets outgoing messages be held back until that write is durable.
     pub(crate) fn mark_meta_changed(&mut self) {
@@ -39,6 +26,11 @@ impl NodeState {
             self.persist.meta_changed = true;
             self.persist.writes.allocate_meta_write_id();
         }
+    }
+
+    /// Like [`Self::mark_meta_changed`], for a change for which no message needs to wait.
+    pub(crate) const fn mark_membership_changed(&mut self) {
+        self.persist.membership_changed = true;
     }
 
     /// Persists `RaftMeta` if it has changed.
@@ -54,11 +46,7 @@ impl NodeState {
             return;
         };
 
-        // Once the leases granted before the restart have expired, the persisted duration can be
-        // lowered to that of the longest lease granted since.
-        if !self.read.lease.is_active_from_before_restart(step.now) {
-            self.read.persisted_lease_ms = self.read.lease.longest_ms;
-        }
+        self.read.lower_persisted_lease(step.now);
         self.health.disk.start_timing(write_id, step.now);
         step.push(Effect::Write { write: Write::Meta(Box::new(self.current_meta())), write_id });
     }
@@ -101,23 +89,6 @@ impl NodeState {
             let last = slice.last();
             self.persist_log_change(Write::Log(LogChange::Append(slice)), last, step);
         }
-    }
-
-    /// Completes a snapshot install that a crash interrupted.
-    pub(crate) fn finish_interrupted_install(&mut self, step: &mut Step) {
-        let Some(install) = self.snapshots.interrupted_install.take() else { return };
-        if install == InterruptedInstall::LogNeedsReset {
-            let last_index = self.log.last().index;
-            self.persist_log_change(
-                Write::Log(LogChange::Reset(last_index.next())),
-                last_index,
-                step,
-            );
-        }
-        // The job that began the install ended with the crash, so the job ID is a placeholder.
-        // The install marker is the record on disk that an install is unfinished.
-        let deferred = Deferred::ClearInstallMarker(JobId::default());
-        self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
     }
 
     /// Discards the changes for which no write has been issued yet.

@@ -31,8 +31,8 @@ use jraft_spi::env::MonoTime;
 use self::backoff::Backoff;
 use self::fitness::Links;
 use self::reason::HandoverReason;
-use super::priority::priority_sort_key;
 use crate::effect::Step;
+use crate::election::priority::priority_sort_key;
 use crate::leadership::LeaderOnly;
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
@@ -46,7 +46,14 @@ pub(crate) struct Handover {
     /// The latest results of this node's pings, once it has one for each voter.
     links: Option<Links>,
     /// The number of consecutive samples in which the current leader did not respond to a ping.
-    pub(crate) failed_leader_pings: u32,
+    failed_leader_pings: u32,
+}
+
+impl Handover {
+    /// Records that this node has begun to follow a leader, to which no earlier ping refers.
+    pub(crate) const fn on_new_leader(&mut self) {
+        self.failed_leader_pings = 0;
+    }
 }
 
 /// What a leader keeps for handovers during its term.
@@ -75,7 +82,7 @@ impl NodeState {
         };
 
         let timeout = self.timing().election_timeout;
-        let backoff = &mut self.election.handover.backoff;
+        let backoff = &mut self.handover.backoff;
         if backoff.is_due(reason, step.now) {
             backoff.record_attempt(reason, timeout, step.now);
             self.start_handover(reason, successor, step);
@@ -90,7 +97,7 @@ impl NodeState {
 
     /// Tries the next successor after `peer` has rejected a handover. It most likely has the same
     /// problem as this leader.
-    pub(super) fn on_handover_rejected(
+    pub(crate) fn on_handover_rejected(
         &mut self,
         reason: HandoverReason,
         peer: PeerId,
@@ -99,7 +106,9 @@ impl NodeState {
         if self.check_can_transfer().is_err() {
             return;
         }
-        self.leadership.required_mut().handover.rejected_by.push(peer);
+        let rejected_by = &mut self.leadership.required_mut().handover.rejected_by;
+        debug_assert!(!rejected_by.contains(&peer), "a handover must try each voter at most once");
+        rejected_by.push(peer);
         if let Some(successor) = self.successor_for(reason, step.now) {
             self.start_handover(reason, successor, step);
         }
@@ -107,7 +116,7 @@ impl NodeState {
 
     /// Returns the reason to step down after a handover to `successor` has timed out, if the
     /// problem of this leader can be the cause, and the other voters can do without it.
-    pub(super) fn forced_handover(
+    pub(crate) fn forced_handover(
         &self,
         reason: HandoverReason,
         successor: &PeerId,
@@ -135,9 +144,9 @@ impl NodeState {
     }
 
     fn start_handover(&mut self, reason: HandoverReason, successor: PeerId, step: &mut Step) {
+        debug_assert!(self.check_can_transfer().is_ok(), "a handover must not replace a transfer");
         step.record(LogEvent::HandingOver { successor: successor.clone(), reason });
-        self.start_own_transfer(successor, reason.cause(), step);
-        self.transfer_mut().handover = Some(reason);
+        self.start_handover_transfer(successor, reason, step);
     }
 
     /// Returns the best of the voters that would not have the problem `reason`.
