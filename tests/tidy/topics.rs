@@ -36,14 +36,6 @@ const COMMON_FIELDS: [&str; 9] = [
     "voted_for",
 ];
 
-/// The files that may assign to one field of another topic. Do not add to this list.
-const EXCEPTIONS: [(&str, &str); 4] = [
-    ("dispatch.rs", "health.shares.log"),
-    ("dispatch.rs", "health.state_diverged_at"),
-    ("handover/fitness.rs", "health.commit_latency_ms"),
-    ("recovery/corrupt_database.rs", "health.halt"),
-];
-
 const ASSIGNMENT_OPERATORS: [&str; 9] = ["=", "+=", "-=", "*=", "/=", "%=", "|=", "&=", "^="];
 
 /// The methods of the standard library that replace a value, or lend it mutably.
@@ -73,8 +65,7 @@ fn assignments_to_other_topics(files: &[Source]) -> Vec<String> {
             let place = fields.join(".");
             // The log has only private fields, so a borrow of it can only call its methods.
             let is_borrowed = code[..offset].ends_with("&mut ") && place != "log";
-            let is_allowed = path.starts_with(folder) || EXCEPTIONS.contains(&(path, &place));
-            if (is_borrowed || is_assignment(rest)) && !is_allowed {
+            if (is_borrowed || is_assignment(rest)) && !path.starts_with(folder) {
                 let line = file.line_number(offset);
                 findings.push(format!(
                     "{}:{line}: change `{place}` with a method in {folder}",

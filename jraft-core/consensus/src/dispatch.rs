@@ -64,7 +64,7 @@ impl NodeState {
 
             Event::Durable(write_id) => self.on_durable(write_id, step),
             Event::DiskFull(write_id, reason) => self.on_full_disk(write_id, &reason, step),
-            Event::LogShare(share) => self.health.shares.log = share,
+            Event::LogShare(share) => self.health.on_log_share(share),
             Event::LogCorrupt(index) => self.on_log_corrupt(index, step),
             Event::LogRead { peer, version, entries } => match entries {
                 Ok(entries) => self.on_log_read(&peer, version, entries, step),
@@ -92,7 +92,7 @@ impl NodeState {
             Event::StuckCall(call) => self.on_stuck_call(call, step),
             Event::CallReturned => self.health.fsm.on_call_returned(),
             Event::LowSpace(user, is_low) => self.on_low_space(user, is_low, step),
-            Event::StateDiverged(index) => self.health.state_diverged_at = index,
+            Event::StateDiverged(index) => self.health.on_state_diverged(index),
             Event::LogTimeKnown { term, time_ms } => self.on_log_time_known(term, time_ms, step),
 
             Event::Reads(responders) => self.on_read_index(responders, step),

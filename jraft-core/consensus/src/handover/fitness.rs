@@ -235,7 +235,7 @@ impl NodeState {
         for peer in leadership.replicators.values_mut() {
             peer.commit_latency_ms = to_millis(commit.max(time_to_persist(peer)));
         }
-        self.health.commit_latency_ms = to_millis(commit);
+        self.health.record_commit_latency(to_millis(commit));
     }
 }
 

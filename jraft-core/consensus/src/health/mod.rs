@@ -98,6 +98,26 @@ pub(super) struct HealthState {
     pub(super) reported: ReportedHealth,
 }
 
+impl HealthState {
+    /// Records that the state machine runs again, on a database that has replaced its own.
+    pub(super) fn clear_halt(&mut self) {
+        self.halt = None;
+    }
+
+    /// Records the estimate that this node has made as the leader.
+    pub(super) const fn record_commit_latency(&mut self, latency_ms: u32) {
+        self.commit_latency_ms = latency_ms;
+    }
+
+    pub(super) const fn on_log_share(&mut self, share: Option<LogShare>) {
+        self.shares.log = share;
+    }
+
+    pub(super) const fn on_state_diverged(&mut self, index: LogIndex) {
+        self.state_diverged_at = index;
+    }
+}
+
 /// The limits that apply to this node while the groups of its process compete for a resource. Each
 /// is `None` while there is enough of that resource.
 #[derive(Debug, Default)]

@@ -60,7 +60,7 @@ impl NodeState {
     /// Records that the state machine has loaded a snapshot in place of its database, and runs.
     pub(crate) fn on_database_replaced(&mut self) {
         self.data.corruption = None;
-        self.health.halt = None;
+        self.health.clear_halt();
     }
 
     pub(crate) const fn set_repair_offered(&mut self, is_offered: bool) {
