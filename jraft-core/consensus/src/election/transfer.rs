@@ -216,9 +216,7 @@ impl NodeState {
         let transfer = self.leadership.as_mut().and_then(|leadership| leadership.transfer.take());
         if !self.conf.contains(self.me()) {
             self.step_down(self.term, Reason::Removed, step);
-            return;
-        }
-        if self.role == Role::Transferring {
+        } else if self.role == Role::Transferring {
             self.change_role(Role::Leader, self.term, reason.clone(), step);
             step.notify_fsm(FsmNotice::LeaderStart(self.term));
             // Wait one election timeout before requesting a new lease. The successor may still

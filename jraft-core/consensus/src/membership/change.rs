@@ -399,6 +399,10 @@ impl NodeState {
     /// Transfers leadership after this leader was removed. Stepping down at once would leave the
     /// outcome of pending entries unknown, whereas a transfer gives them time to commit.
     fn leave_group(&mut self, step: &mut Step) {
+        // A running transfer has a caller. It ends the leadership too, whether or not it succeeds.
+        if self.leadership.required().transfer.is_some() {
+            return;
+        }
         match self.best_successor(step.now).map(|successor| successor.peer.clone()) {
             Some(successor) => self.start_own_transfer(successor, Cause::Removed, step),
             None => self.step_down(self.term, Reason::Removed, step),

@@ -417,3 +417,38 @@ fn priority_only_change_is_applied() {
         }
     }
 }
+
+#[test]
+fn removal_of_leader_keeps_running_transfer() {
+    for is_target_up in [true, false] {
+        check_transfer_during_removal(is_target_up);
+    }
+}
+
+fn check_transfer_during_removal(is_target_up: bool) {
+    let mut group = Group::new(3);
+    group.elect(1);
+    drop(group.change(1, &Change::remove_peers([peer(1)])));
+    while group.state(1).conf().is_stable() {
+        assert!(group.deliver_if(|_| true) > 0, "the change must start");
+    }
+    group.net.clear();
+    group.restart(1);
+    group.advance_ms(3000);
+    group.fire(1, TimerKind::Election);
+    while !group.state(1).conf().is_stable() {
+        assert!(group.deliver_if(|_| true) > 0, "the change must continue");
+    }
+    let mut response = group.transfer(1, Some(0));
+    group.settle_except(|packet| packet.to == 2);
+    assert_eq!(group.state(1).role(), Role::Transferring);
+    if is_target_up {
+        group.settle();
+    } else {
+        group.net.clear();
+        group.advance_ms(3000);
+        group.fire(1, TimerKind::StepDown);
+    }
+    assert_eq!(response.try_recv().unwrap().is_ok(), is_target_up);
+    assert_ne!(group.state(1).role(), Role::Leader);
+}
