@@ -303,7 +303,7 @@ groups:
       description: "Locks still last as long as requested. See docs/tasks/wrong-clocks.md before you restart several members at once."
 
   - alert: JraftProposalsRejected
-    expr: sum by (job, instance, group, node) (rate(jraft_proposals_rejected_total{reason=~"busy|log_full"}[5m])) > 0
+    expr: sum by (job, instance, group, node) (rate(jraft_proposals_rejected_total{reason=~"busy|expired|log_full"}[5m])) > 0
     for: 10m
     labels: {severity: ticket}
     annotations:

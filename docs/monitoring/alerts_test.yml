@@ -350,6 +350,16 @@ tests:
     exp_samples:
     - {labels: '{alertname="JraftProposalsRejected"}', value: 1}
 
+- name: the leader drops commands whose callers have timed out
+  interval: 30s
+  input_series:
+  - {series: 'jraft_proposals_rejected_total{group="orders",node="a",reason="expired"}', values: '0+10x60'}
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 12m
+    exp_samples:
+    - {labels: '{alertname="JraftProposalsRejected"}', value: 1}
+
 - name: certificates expire in two and ten days
   interval: 30s
   input_series:

@@ -131,3 +131,15 @@ fn new_member_that_catches_up_is_not_removed() {
         }
     });
 }
+
+#[test]
+fn member_that_has_shut_down_says_so_while_its_process_runs() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::recording(|_| {}).await;
+        cluster.start_other("other", 2, PEERS[2]).await;
+        cluster.stop(2).await;
+        sleep_ms(2000).await;
+        let error = cluster.node(0).report().peers[&PEERS[2].parse().unwrap()].error.clone();
+        assert!(error.as_ref().unwrap().contains("has shut down"), "{error:?}");
+    });
+}

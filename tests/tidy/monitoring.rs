@@ -4,6 +4,8 @@
 use std::fs;
 
 use jraft_core::Runtime;
+use jraft_core::internal::health::{Advice, list};
+use jraft_core::status::ProblemKind;
 
 use super::assert_clean;
 use super::documents::assert_generated_section;
@@ -82,6 +84,28 @@ fn metrics_table_is_up_to_date() {
         table += &format!("| `{name}` | {kind} | {help} |\n");
     }
     assert_generated_section(&format!("{DIR}/README.md"), TABLE_HEADING, &table);
+}
+
+#[test]
+fn table_of_problems_has_the_advice_for_each_kind() {
+    let rules = read("alerts.yml");
+    let mut table = "| `kind` | Alerts | Advice | Procedure |\n| - | - | - | - |\n".to_owned();
+    for kind in ProblemKind::all() {
+        let Advice { alerts, page, action, in_cluster, without_leader } = Advice::of(kind);
+        for alert in alerts {
+            assert!(rules.contains(&format!("- alert: {alert}\n")), "there is no alert {alert}");
+        }
+        let alerts = list(alerts.iter().map(|alert| format!("`{alert}`")));
+        let mut advice = action.to_owned();
+        advice.extend(in_cluster.map(|text| format!(" *In a cluster:* {text}")));
+        advice.extend(without_leader.map(|text| format!(" *Without a leader:* {text}")));
+
+        let text = fs::read_to_string(root().join(page)).unwrap();
+        let title = text.lines().next().unwrap().trim_start_matches("# ");
+        let link = page.strip_prefix("docs/tasks/").unwrap();
+        table += &format!("| `{}` | {alerts} | {advice} | [{title}]({link}) |\n", kind.name());
+    }
+    assert_generated_section("docs/tasks/troubleshooting.md", "## Kinds of problems\n", &table);
 }
 
 /// Every alert that pages an on-call operator must be in the table of

@@ -64,7 +64,7 @@ fn wait_until_healthy(world: &World, seed: &str) {
 /// Returns whether all groups lack a leader. A group is reported as unavailable before that: its
 /// leader steps down only an election timeout after it has lost its quorum.
 fn has_no_leaders(seed: &str) -> bool {
-    admin(&format!("{seed} status")).1.contains("6 groups (such as g1): no leader")
+    admin(&format!("{seed} status")).1.contains("no leader in 6 groups, such as g1")
 }
 
 /// Rebalances until each of three processes leads two groups. One pass skips the members that are
@@ -110,11 +110,7 @@ fn diagnoses_and_replaces_stopped_process_in_all_groups() {
     assert_eq!(admin(&format!("{a} groups --unhealthy")).1.lines().count(), 1);
 
     third.stop();
-    assert_prints(
-        &format!("{all} status"),
-        1,
-        &format!("6 groups (such as g1): {c} is unreachable"),
-    );
+    assert_prints(&format!("{all} status"), 1, &format!("At risk       {c} is down"));
     assert_prints(
         &format!("{all} why"),
         1,
@@ -179,7 +175,7 @@ fn recovers_all_groups_from_two_lost_disks() {
     let status = format!("{a} status");
     let reset = format!("{a} --all reset-peers {peers} --yes");
     let wiped = [b, c].map(|me| Process::start(&world, me, &peers, &GROUPS));
-    assert_prints(&status, 1, &format!("6 groups (such as g1): {b} has no data"));
+    assert_prints(&status, 1, &format!("{b}, {c} have no complete copy of 6 groups, such as g1"));
     assert_prints(&reset, 0, "forced the configuration of 6 groups");
     wait_until_healthy(&world, a);
     assert_prints(&reset, 0, "nothing changed");

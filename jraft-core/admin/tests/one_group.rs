@@ -235,8 +235,8 @@ fn init_creates_group_once_and_status_names_lost_voter() {
     assert!(exit == 1 && error.contains("the group exists"), "{error}");
 
     block_on(members.pop().unwrap().shutdown()).unwrap();
-    let command = format!("`jraft-admin -g unit remove {}`", addresses[2]);
-    world.until("the status names the command", || admin.run(&["status"]).1.contains(&command));
+    let advice = "If its data is lost, start a new member, and `remove` the old one.";
+    world.until("the status names the command", || admin.run(&["status"]).1.contains(advice));
 
     // With an empty directory and another name for its address, it would be listed twice.
     let renamed = start(&addresses[2].replace("127.0.0.1", "localhost")).unwrap();
@@ -503,8 +503,9 @@ fn status_reports_unhealthy_member() {
     let stopped = (cluster.await_leader() + 1) % 3;
     cluster.stop(stopped);
     let (exit, status, _) = admin.run(&["status"]);
-    let expected = format!(" Unhealthy: {}", cluster.address(stopped));
-    assert!(exit == 1 && status.lines().next().unwrap().ends_with(&expected), "{exit}: {status}");
+    let expected = format!("At risk       {} is down", cluster.address(stopped));
+    assert!(exit == 1 && status.lines().nth(2) == Some(&expected), "{exit}: {status}");
+    assert!(status.contains("Start it") && !status.contains("not covered"), "{status}");
     cluster.shutdown();
 }
 

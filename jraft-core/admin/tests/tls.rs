@@ -35,6 +35,36 @@ fn admin_tool_supports_tls() {
 }
 
 #[test]
+fn missing_or_foreign_certificate_is_named_without_waiting_for_a_leader() {
+    let (world, certificates) = (World::with_tcp(), Certificates::default());
+    let (mut cluster, _runtimes) =
+        start_group_in(&world, "named", |index| certificates.issue(&format!("m{index}")));
+    cluster.commit_value(1);
+    let foreign = Certificates::default();
+    drop(foreign.issue("m0"));
+    let path = |certificates: &Certificates, file| certificates.path("m0").join(file);
+    let with = |own: &Certificates, trusted: &Certificates| {
+        let files = [path(own, "own.pem"), path(own, "own.key"), path(trusted, "ca.pem")];
+        ["JRAFT_CERT", "JRAFT_KEY", "JRAFT_CA"].into_iter().zip(files).collect::<Vec<_>>()
+    };
+    for files in [Vec::new(), with(&foreign, &foreign), with(&foreign, &certificates)] {
+        let run = |arguments: &[&str]| {
+            let mut command = admin_command();
+            command.arg(cluster.address(0)).args(["-g", "named", "--json"]).envs(files.clone());
+            let output = process::run(command.args(arguments));
+            serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()
+        };
+        let status = run(&["status"]);
+        assert_eq!(status["problems"][0]["kind"], "access_denied", "{files:?}: {status}");
+        for arguments in [&["sql", "SELECT 1"][..], &["init"], &["leader"]] {
+            let error = run(arguments);
+            assert_eq!(error["code"], "EACCES", "{arguments:?} with {files:?}: {error}");
+        }
+    }
+    cluster.shutdown();
+}
+
+#[test]
 fn admin_tool_reports_access_errors() {
     let (world, certificates) = (World::with_tcp(), Certificates::default());
     let files = |index| certificates.issue(&format!("m{index}")).members(["m0", "m1", "m2"]);

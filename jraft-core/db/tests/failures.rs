@@ -119,7 +119,7 @@ fn command_is_not_evaluated_after_its_caller_has_timed_out<S: Table>() {
     let kinds: Vec<_> = service.node().report().faults.iter().map(|fault| fault.kind).collect();
     assert_eq!(kinds, [ProblemKind::Overloaded]);
     // The alert `JraftProposalsRejected` reads this count.
-    assert!(service.node().metrics().proposals.rejected["busy"] > 0);
+    assert!(service.node().metrics().proposals.rejected["expired"] > 0);
     // The rejection has not used up the request ID.
     apply_once(id, "late");
 }

@@ -274,9 +274,14 @@ fn log_has_the_index_of_a_script_and_none_of_its_literals() {
         group.members.insert(address, Service::start(builder, Prices { divisor }));
     }
     group.make_leader("a:1");
+    let committed = || group.members["a:1"].node().status().committed.0;
+    let committed_before = committed();
     group.write("INSERT INTO prices VALUES(1, 50) RETURNING 'secret'").unwrap();
-    let index = group.members["a:1"].node().status().committed;
-    assert_eq!(log.containing(&format!("has changed 1 rows, at log index {index}")).len(), 1);
+    let [line] = log.containing("has changed 1 rows, at log index ").try_into().unwrap();
+    let index: u64 = line.rsplit(' ').next().unwrap().parse().unwrap();
+    // The status is published after the response, and the leader may append entries of its own.
+    assert!(index > committed_before, "{line}");
+    wait_until(|| committed() >= index);
 
     assert_contains(group.write("SELECT json_extract('1', 'secret')").unwrap_err(), "secret");
     let script = "DELETE FROM prices WHERE bucket(cents) = 5 OR id IN ('secret', \"secret\", 4242)";

@@ -68,7 +68,11 @@ fn export_closes_its_view_while_backup_is_stalled<S: Table>() {
         assert!(cfg!(windows) || names.count() == 0, "a crash would leave a file that has a name");
         leader.propose(Command::Fill(1)).unwrap();
     };
+    assert_eq!(leader.node().report().activity.last_backup_age_ms, None);
     back_up_with_stall(&cluster, stall).unwrap();
+    let activity = leader.node().report().activity;
+    assert!(activity.last_backup_age_ms.is_some(), "{activity:?}");
+    wait_until(|| leader.node().report().activity.database_bytes > Some(LARGE_BYTES as u64));
     assert!(restore::<S, 1>(&cluster.data_dir(9)).contents() == contents);
 }
 

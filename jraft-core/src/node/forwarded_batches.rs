@@ -64,4 +64,10 @@ impl NodeImpl {
             _ => self.metrics.fsm.record_unknown_outcome(),
         }
     }
+
+    /// Counts a command that this leader drops because it has waited too long. Its caller has often
+    /// timed out by then, and so counts no rejection.
+    pub(crate) fn record_expired_command(&self) {
+        self.metrics.count_rejection("expired");
+    }
 }

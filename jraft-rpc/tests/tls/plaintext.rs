@@ -14,7 +14,7 @@ fn both_sides_report_tls_mismatch() {
         let request = append(/* first_index */ 1, /* count */ 3);
         let call = fixture.plain_client().call(&port.endpoint, request, TIMEOUT).await;
         assert!(
-            matches!(call, Err(RpcError::NotConnected { .. })),
+            matches!(call, Err(RpcError::Certificate { maybe_sent: false, .. })),
             "the call must fail as not sent: {call:?}"
         );
 
@@ -34,6 +34,32 @@ fn both_sides_report_tls_mismatch() {
             .unwrap_err();
         assert!(error.contains("check that the peer has TLS enabled"), "{error}");
         port.expect_log("a TLS handshake, but TLS is not enabled on this port").await;
+    });
+}
+
+/// Resolves every name to a loopback address, as `/etc/hosts` often does for a host's own name.
+struct OwnNameIsLoopback;
+
+impl Net for OwnNameIsLoopback {
+    fn connect(&self, to: &Endpoint) -> BoxFuture<'static, std::io::Result<Box<dyn Stream>>> {
+        jraft_rpc::TcpNet.connect(to)
+    }
+
+    fn listen(&self, _: &Endpoint) -> BoxFuture<'static, std::io::Result<Box<dyn Accept>>> {
+        jraft_rpc::TcpNet.listen(&Endpoint::new("127.0.0.1", 0))
+    }
+}
+
+#[test]
+fn name_that_resolves_to_loopback_causes_a_warning_with_and_without_tls() {
+    run(async {
+        let fixture = TlsFixture::new();
+        let files = fixture.issue_certificate(&["server"]);
+        let with_tls =
+            |env: &mut Env| Arc::new(TlsNet::new(env, Arc::new(OwnNameIsLoopback), files).unwrap());
+        TestServer::open(with_tls).await.expect_log("listening on loopback only").await;
+        let plain = |_: &mut Env| Arc::new(OwnNameIsLoopback);
+        TestServer::open(plain).await.expect_log("listening on loopback only").await;
     });
 }
 

@@ -14,7 +14,10 @@ use futures_util::future::try_join_all;
 use jraft_cluster::admin::{Admin, InitOptions, ProblemKind, Verdict};
 use jraft_cluster::placement::Group;
 use jraft_cluster::{Cluster, Sharded};
+use jraft_core::admin::CliService;
 use jraft_core::env::{BoxFuture, SeededRng, SpawnTarget, Spawner, ready};
+use jraft_core::internal::CliServiceExt;
+use jraft_core::internal::health::{Inventory, assess};
 use jraft_core::members::Endpoint;
 use jraft_core::rpc::{Accept, Access, Net, Stream};
 use jraft_core::status::StatusPort;
@@ -242,6 +245,37 @@ fn all_signals_agree_on_each_bad_state() {
                 .unwrap();
         }
     });
+}
+
+#[test]
+fn group_many_groups_and_cluster_have_the_same_json() {
+    let mut site = Site::new();
+    site.create::<Memory<1>>(3, 2);
+    site.stop(2);
+    let runtime = site.runtime(&Faults::default());
+    let seeds = [site.machines[0].address.parse().unwrap()];
+    let cli = CliService::new(&runtime);
+    let inventory = site.world.block_on(cli.discover(Inventory::default(), &seeds, TIMEOUT));
+    let many_groups = serde_json::json!(assess(&inventory, /* previous */ None));
+
+    let parse = |text: String| serde_json::from_str::<Value>(&text).unwrap();
+    let fields = |json: &Value| {
+        let objects = [json, &json["problems"][0], &json["groups"][0], &json["processes"][0]];
+        objects.map(|object| Vec::from_iter(object.as_object().unwrap().keys().cloned()))
+    };
+    for (mut json, is_cluster) in [
+        (parse(site.admin("-g 0 status --json").1), false),
+        (site.json(), true),
+        (parse(site.get("/status.json").1), true),
+    ] {
+        assert_eq!(json.as_object_mut().unwrap().remove("cluster").is_some(), is_cluster);
+        assert_eq!(fields(&json), fields(&many_groups));
+        for problem in json["problems"].as_array().unwrap() {
+            assert!(problem["advice"].as_str().unwrap().ends_with('.'), "{problem}");
+        }
+    }
+    let error = parse(site.admin("cluster init --shards 2 --json").1);
+    assert_eq!(error["code"], "EEXISTS", "{error}");
 }
 
 #[test]

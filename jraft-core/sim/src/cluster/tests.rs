@@ -458,6 +458,7 @@ fn status_warns_if_replicas_could_not_be_rebuilt() {
     run(1, |world| {
         world.create(4, 4)?;
         assert_eq!(world.status()?.warnings, [""; 0]);
+        assert!(world.status()?.has_spare_room);
         // No disk is low on space, but none has the margin that a move needs.
         for machine in &world.machines {
             machine.disk.set_capacity(Some(RESERVE_BYTES * 17 / 16));
@@ -465,6 +466,7 @@ fn status_warns_if_replicas_could_not_be_rebuilt() {
         world.sleep_ms(5000, 5000)?;
         let warnings = world.status()?.warnings.join("\n");
         assert!(warnings.starts_with("the loss of any of 4 machines"), "{warnings}");
+        assert!(!world.status()?.has_spare_room);
 
         world.crash(3);
         world.sleep_ms(5000, 5000)?;

@@ -183,6 +183,7 @@ impl RoundBuilder<'_> {
         let age = self.time - envelope.time.unwrap_or(self.time);
         if matches!(envelope.content, Content::Command(_)) && age >= self.leader.start_timeout() {
             self.leader.forwarding.app_info.status.record_overload(&self.node.env);
+            self.node.record_expired_command();
             let message = format!(
                 "the leader is busy with earlier commands or a migration, so this command was not \
                  started within {age:?} (`request_timeout_ms`)"

@@ -328,6 +328,10 @@ impl NodeCounters {
             Rejection::ShuttingDown(_) => "shutting_down",
             _ => "other",
         };
+        self.count_rejection(label);
+    }
+
+    pub(in crate::node) fn count_rejection(&self, label: &'static str) {
         *self.iteration.rejected.lock().entry(label).or_default() += 1;
     }
 
