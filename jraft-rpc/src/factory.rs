@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use jraft_spi::env::{BoxFuture, Env};
+use jraft_spi::log_limit::LogLimit;
 use jraft_spi::rpc::{
     RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserProcessors,
 };
@@ -14,7 +15,6 @@ use slog::{Logger, info, warn};
 
 use crate::client::BoltClient;
 use crate::io::{Accept, Net};
-use crate::log_limit::LogLimit;
 use crate::member_names::MemberNames;
 use crate::observed_addrs::ObservedAddrs;
 use crate::server::{Context, Listener, PortLimits, PortMetrics, listen_error};

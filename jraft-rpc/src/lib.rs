@@ -30,7 +30,6 @@ mod factory;
 #[cfg(feature = "grpc")]
 mod grpc;
 mod io;
-mod log_limit;
 mod member_names;
 mod observed_addrs;
 mod out_queue;
@@ -50,7 +49,6 @@ pub mod internal {
     pub use crate::io::{
         Acceptor, Authenticated, HostCheck, PeerIdentity, PendingConnections, PendingSlot, PipeNet,
     };
-    pub use crate::log_limit::LogLimit;
     pub use crate::member_names::MemberNames;
     pub use crate::observed_addrs::ObservedAddrs;
 }

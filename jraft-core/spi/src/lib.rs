@@ -23,6 +23,8 @@ mod error;
 pub mod format;
 pub mod identity;
 #[doc(hidden)]
+pub mod log_limit;
+#[doc(hidden)]
 pub mod message;
 pub mod metrics;
 mod option;

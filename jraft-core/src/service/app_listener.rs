@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
-use jraft_rpc::internal::{Acceptor, Authenticated, LogLimit, PendingConnections, PendingSlot};
+use jraft_rpc::internal::{Acceptor, Authenticated, PendingConnections, PendingSlot};
 use jraft_rpc::{Accept, Accepted, Stream};
 use jraft_spi::Endpoint;
 use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::identity::{Access, Identity};
+use jraft_spi::log_limit::LogLimit;
 use jraft_spi::rpc::RpcError;
 
 use super::connection_quota::ConnectionQuota;

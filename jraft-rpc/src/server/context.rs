@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use jraft_spi::RuntimeOptions;
 use jraft_spi::env::Env;
+use jraft_spi::log_limit::LogLimit;
 use jraft_spi::rpc::{RaftServerService, UserProcessors};
 
 use super::limits::PortLimits;
 use super::metrics::PortMetrics;
 use crate::io::Acceptor;
-use crate::log_limit::LogLimit;
 use crate::member_names::MemberNames;
 use crate::observed_addrs::ObservedAddrs;
 

@@ -1,9 +1,9 @@
-//! Rate-limits log messages that a remote peer can trigger.
+//! Rate-limits log messages that a remote peer or a frequent call can trigger.
 
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use jraft_spi::env::MonoTime;
-use parking_lot::Mutex;
+use crate::env::MonoTime;
 
 /// Allows one message per second, and counts the suppressed ones.
 ///
@@ -23,7 +23,7 @@ struct State {
 impl LogLimit {
     /// If a message may be logged now, returns the number suppressed since the last one.
     pub fn try_acquire(&self, now: MonoTime) -> Option<u64> {
-        let mut state = self.0.lock();
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if now < state.next_allowed_at {
             state.suppressed += 1;
             return None;
