@@ -86,7 +86,7 @@
 //! | `tls` | yes | TLS with a secret or with certificates, without a C compiler |
 //! | `signal` | yes | [`shutdown_signal`] |
 //! | `cli` | no | a ready-made `main` for a member, in the module `cli` |
-//! | `axum` | no | [`rpc::AppListener`] as a listener of `axum::serve` |
+//! | `axum` | no | [`rpc::AppListener`] as a listener of `axum::serve`, and `http_error` for its handlers |
 //! | `http` | no | an HTTP server for the status page, Prometheus metrics and health checks |
 //! | `prometheus-client` | no | a [`Runtime`] as a collector of the `prometheus-client` crate |
 //! | `grpc` | no | SOFAJRaft's gRPC protocol, which [`rpc_protocol`](option::RuntimeOptions::rpc_protocol) selects |
@@ -155,6 +155,8 @@ pub use node::Node;
 pub use platform::shutdown_signal;
 #[cfg(feature = "tls")]
 pub use service::TlsFiles;
+#[cfg(feature = "axum")]
+pub use service::http_error::http_error;
 #[cfg(feature = "tracing")]
 pub use service::tracing_logger;
 pub use service::{
@@ -224,6 +226,8 @@ pub mod status {
     pub use crate::monitor::StatusPort;
     pub use crate::node::StatusWatch;
     pub use crate::service::MetricsLevel;
+    #[doc(inline)]
+    pub use jraft_consensus::{CallKind, CallMetrics, SlowCall};
     #[doc(inline)]
     pub use jraft_consensus::{
         Check, ElectionMetrics, LogMetrics, NodeMetrics, NodeReport, PeerReport, ProposalMetrics,

@@ -28,6 +28,16 @@ pub(crate) fn uptime() -> Duration {
     }
 }
 
+/// Returns a monotonic time that advances with the kernel's tick, every 1 to 10 ms. Reading it
+/// needs no access to a hardware counter.
+pub(crate) fn coarse_time() -> Duration {
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    return read_clock(ClockId::MonotonicCoarse);
+
+    #[cfg(not(any(target_os = "linux", target_os = "android")))]
+    Duration::from_millis(uptime().as_millis() as u64)
+}
+
 /// Returns for how long the system has been suspended since it booted, or zero if it does not tell.
 pub(crate) fn suspended_time() -> Duration {
     #[cfg(any(target_os = "linux", target_os = "android"))]

@@ -36,7 +36,7 @@ pub(crate) fn from_code(status: Status) -> Rejection {
     match status.error() {
         RaftError::EBUSY => Rejection::Busy(status),
         RaftError::ENOSPC => Rejection::NoSpace(status),
-        RaftError::EINVAL => Rejection::Invalid(status),
+        RaftError::EINVAL | RaftError::EVERSION => Rejection::Invalid(status),
         RaftError::ENODESHUTDOWN | RaftError::ESHUTDOWN => Rejection::ShuttingDown(status),
         RaftError::ETIMEDOUT => Rejection::Timeout(status),
         _ => Rejection::Failed(status),

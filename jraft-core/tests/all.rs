@@ -31,6 +31,7 @@ mod removed_files;
 mod restart;
 mod seeds;
 mod shared_directory;
+mod slow_calls;
 mod slow_disks;
 mod snapshot_file_meta;
 mod snapshot_install;

@@ -221,6 +221,7 @@ async fn start_new(host: &TestHost, i: usize) -> NewMember {
 async fn propose_double_expecting_rejection(member: &NewMember) -> String {
     let error = member.handle().propose(NewCommand::Double).await.unwrap_err();
     assert!(error.is_rejected(), "{error}");
+    assert_eq!(error.http_status(), 503, "{error}");
     error.to_string()
 }
 

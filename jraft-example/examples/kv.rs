@@ -28,7 +28,7 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use clap::Parser;
 use jraft_core::cli::MemberArgs;
-use jraft_core::{App, AppHandle};
+use jraft_core::{App, AppHandle, http_error};
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -49,13 +49,6 @@ impl App for Store {
 
 type StoreHandle = State<AppHandle<Store>>; // an axum extractor
 type Response = Result<String, (StatusCode, String)>;
-
-fn http_error(error: impl Into<jraft_core::Error>) -> (StatusCode, String) {
-    let error = error.into();
-    eprintln!("{error}"); // the details are for the operator
-    let status = StatusCode::from_u16(error.http_status()).expect("valid HTTP status");
-    (status, format!("{}\n", error.public_message()))
-}
 
 async fn read(store: StoreHandle, Path(key): Path<String>) -> Response {
     let value = store.read(move |store| store.0.get(&key).cloned()).await.map_err(http_error)?;

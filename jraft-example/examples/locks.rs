@@ -42,7 +42,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::{Router, routing};
 use clap::Parser;
 use jraft_core::cli::MemberArgs;
-use jraft_core::{App, AppHandle, ApplyContext, GroupTime};
+use jraft_core::{App, AppHandle, ApplyContext, GroupTime, http_error};
 use serde::{Deserialize, Serialize};
 use tokio::sync::SetOnce;
 
@@ -126,13 +126,6 @@ impl App for Locks {
 
 type LocksHandle = State<AppHandle<Locks>>;
 type Response = Result<String, (StatusCode, String)>;
-
-fn http_error(error: impl Into<jraft_core::Error>) -> (StatusCode, String) {
-    let error = error.into();
-    eprintln!("{error}"); // the details are for the operator
-    let status = StatusCode::from_u16(error.http_status()).expect("valid HTTP status");
-    (status, format!("{}\n", error.public_message()))
-}
 
 async fn acquire(
     locks: LocksHandle,

@@ -35,7 +35,7 @@ use axum::http::StatusCode;
 use axum::{Router, routing};
 use clap::Parser;
 use jraft_core::cli::MemberArgs;
-use jraft_core::{App, AppHandle, ApplyContext, GroupTime};
+use jraft_core::{App, AppHandle, ApplyContext, GroupTime, http_error};
 use serde::{Deserialize, Serialize};
 
 const LEASE: Duration = Duration::from_secs(10);
@@ -145,13 +145,6 @@ async fn poll(registry: Handle, Path((name, known)): Path<(String, u64)>) -> Res
         Ok(result) => result.map_err(http_error),
         Err(_) => list(registry, Path(name)).await,
     }
-}
-
-fn http_error(error: impl Into<jraft_core::Error>) -> (StatusCode, String) {
-    let error = error.into();
-    eprintln!("{error}"); // the details are for the operator
-    let status = StatusCode::from_u16(error.http_status()).expect("valid HTTP status");
-    (status, format!("{}\n", error.public_message()))
 }
 
 #[derive(Parser)]

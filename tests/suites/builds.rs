@@ -264,7 +264,7 @@ fn upgrade(members: &mut Members, new: &Path, served: &AtomicUsize) {
                 succeeded
             });
             let (code, body) = seize(members, index);
-            assert!(code == 400 && body.contains("is not supported yet"), "{code} {body}");
+            assert!(code == 503 && body.contains("is not supported yet"), "{code} {body}");
             // The full message ends with "upgrade <peer> first, or remove it".
             let log = members.processes[index].stderr();
             let expected = "the command needs version 2; 127.0.0.1:";

@@ -89,7 +89,7 @@ impl NodeState {
             Event::DatabaseChecked(term, result) => self.on_database_checked(term, result, step),
             Event::DatabaseReplaced => self.on_database_replaced(),
             Event::Applied(applied_hash) => self.health.applied_hashes.add(applied_hash),
-            Event::StuckCall(call) => self.on_stuck_call(call, step),
+            Event::StuckCall(call, blocker) => self.on_stuck_call(call, blocker, step),
             Event::CallReturned => self.health.fsm.on_call_returned(),
             Event::LowSpace(user, is_low) => self.on_low_space(user, is_low, step),
             Event::StateDiverged(index) => self.health.state_diverged_at = index,

@@ -20,7 +20,7 @@ use super::effect::{
     SnapshotResponder, TimerKind,
 };
 use super::election::handover::fitness::RoundTrips;
-use super::health::SlowCall;
+use super::health::{Blocker, SlowCall};
 use super::ids::{JobId, Version, WriteId};
 use super::log::LogShare;
 use super::membership::join::JoinProgress;
@@ -135,7 +135,7 @@ pub enum Event {
     /// the members' hashes to detect diverging logs.
     Applied(AppliedHash),
     /// The watchdog reports a state machine call that is still running.
-    StuckCall(SlowCall),
+    StuckCall(SlowCall, Blocker),
     /// The call that `StuckCall` reported has returned.
     CallReturned,
     /// Whether the log or the database is almost out of disk space.

@@ -100,6 +100,7 @@
 #![warn(missing_debug_implementations)]
 
 pub mod admission;
+mod call_metrics;
 pub mod completion;
 pub mod dispatch;
 pub mod effect;
@@ -131,6 +132,7 @@ mod tests;
 
 // `jraft-core` re-exports these types, so they are a stable API. Keep their methods to those that
 // applications need, and write what only the node needs as a function in another module.
+pub use call_metrics::{CallKind, CallMetrics, SlowCall};
 pub use node_status::{Halted, LeaderChange, NodeStatus, Role, SnapshotProgress};
 pub use outcome::{Committed, Outcome, Reply};
 pub use rejection::Rejection;

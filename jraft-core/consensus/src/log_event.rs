@@ -19,6 +19,7 @@ use super::health::log_hash_check::HashMismatch;
 use super::reason::{Reason, error_suffix};
 use super::recovery::corrupt_database::CORRUPTION_ADVICE;
 use super::recovery::history_id::HistoryMismatch;
+use crate::health::Blocker;
 use crate::node_status::{Halted, Role};
 
 /// An entry for the flight recorder and the log.
@@ -160,12 +161,9 @@ pub enum LogEvent {
     RetentionExceeded { peer: PeerId, max_bytes: u64 },
     #[error("peer has installed the snapshot")]
     SnapshotSent { peer: PeerId, last: LogIndex },
-    /// A call of the named state machine method is still running after the given duration.
-    #[error(
-        "state machine call is blocking all applies, and deadlocks if it waits for a \
-         command of its own group"
-    )]
-    StuckCall(&'static str, Duration),
+    /// A call of the state machine is still running after the given duration.
+    #[error("{0}")]
+    StuckCall(Blocker, Duration),
     /// The state machine halted.
     #[error(
         "{}. Restart it with a fixed binary. Until then, this member still votes and stores \
@@ -229,8 +227,12 @@ impl LogEvent {
             Self::Election(event) => event.fields(),
             Self::AdminRequest { by, .. } => vec![("from", text(by))],
             Self::SlowDisk(time) | Self::DiskStalled(time) => vec![("duration_ms", millis(time))],
-            Self::SlowCall(method, time) | Self::StuckCall(method, time) => {
+            Self::SlowCall(method, time) => {
                 vec![("method", text(method)), ("duration_ms", millis(time))]
+            }
+            Self::StuckCall(blocker, time) => {
+                let name = blocker.field().map(|(key, name)| (key, text(name)));
+                name.into_iter().chain([("duration_ms", millis(time))]).collect()
             }
             Self::Role { to: (_, term), reason, .. } => {
                 vec![("term", Number(term.0)), ("reason", text(reason))]

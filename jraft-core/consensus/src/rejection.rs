@@ -37,7 +37,8 @@ pub enum Rejection {
     NoSpace(Status),
     /// The payload does not fit into one RPC frame (option `max_frame_bytes`).
     TooLarge(Status),
-    /// The request is invalid. A retry would fail too.
+    /// The request is invalid. A retry would fail too, unless the code is `EVERSION`: such a
+    /// request becomes valid when a rolling upgrade has finished.
     Invalid(Status),
     /// A different command has used the request ID. A retry with that ID would fail too.
     ///
@@ -79,11 +80,12 @@ impl Rejection {
         }
     }
 
-    /// Returns a suitable HTTP status code: 400 for `Invalid` and `RequestIdReused`, 403 if
-    /// access was denied, 413 for `TooLarge`, 500 for `Query`, and otherwise 503, which the client
-    /// may retry.
+    /// Returns a suitable HTTP status code: 400 for `RequestIdReused`, and for `Invalid` except
+    /// with `EVERSION`; 403 if access was denied; 413 for `TooLarge`; 500 for `Query`; and
+    /// otherwise 503, which the client may retry.
     pub fn http_status(&self) -> u16 {
         match self {
+            Self::Invalid(status) if status.is(RaftError::EVERSION) => 503,
             Self::Invalid(_) | Self::RequestIdReused { .. } => 400,
             Self::Failed(status) if status.is(RaftError::EACCES) => 403,
             Self::TooLarge(_) => 413,
@@ -96,7 +98,11 @@ impl Rejection {
     /// gives no advice to operators. Log the `Display` form for them.
     pub fn public_message(&self) -> &'static str {
         match self {
-            Self::Invalid(_) => "the request is invalid, or is not supported yet",
+            Self::Invalid(status) if status.is(RaftError::EVERSION) => {
+                "the request is not supported yet, and nothing was changed; try again after the \
+                 service has been upgraded"
+            }
+            Self::Invalid(_) => "the request is invalid",
             Self::RequestIdReused { .. } => "the request ID was already used for another request",
             Self::Failed(status) if status.is(RaftError::EACCES) => "access was denied",
             Self::TooLarge(_) => "the request is too large",

@@ -301,6 +301,8 @@ pub struct NodeMetrics {
     pub proposals: ProposalMetrics,
     /// Linearizable read counts.
     pub reads: ReadMetrics,
+    /// The durations of the application's commands and reads.
+    pub calls: crate::CallMetrics,
     /// Election and step-down counts.
     pub elections: ElectionMetrics,
     /// The options that differ from their defaults, by name.

@@ -13,6 +13,7 @@ mod operator;
 mod processes;
 mod rows;
 mod simulation;
+mod slow_calls;
 mod sqlite;
 mod sqlite_files;
 mod sqlite_histories;

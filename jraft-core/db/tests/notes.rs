@@ -109,6 +109,8 @@ impl Table for Sqlite {
 /// A store with faults, which [`Cluster::inject`] causes through files beside the data directory.
 ///
 /// - `full`: the next commit or sync finds the disk full.
+/// - `no_room`: every commit finds the disk full.
+/// - `slow`: every commit blocks.
 /// - `record`: the database fails during the next call of the application, which does not notice.
 /// - `fsync`: every sync fails.
 /// - `replay`: no write of the key `poison` can be replayed.
@@ -169,6 +171,10 @@ impl<S: Table> Store for Faulty<S> {
 
     fn commit(&self, transaction: S::Transaction, header: &[u8]) -> io::Result<()> {
         self.fail_once("full", io::ErrorKind::StorageFull)?;
+        if self.has_fault("no_room") {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        wait_until(|| !self.has_fault("slow"));
         self.store.commit(transaction, header)
     }
 

@@ -65,7 +65,9 @@ fn failed_migration_keeps_old_version_and_allows_rollback<S: Table>() {
     cluster.start::<S, 2, BROKEN_MIGRATION>(&[0, 1, 2]);
     let message = "the migration to version 2 failed: injected mistake";
     wait_until(|| cluster.members().all(|member| member.has_warning(message)));
-    assert_contains(cluster.member(0).propose(Command::NeedsVersion2).unwrap_err(), message);
+    let error = cluster.member(0).propose(Command::NeedsVersion2).unwrap_err();
+    assert_eq!(error.http_status(), 503);
+    assert_contains(error, message);
     cluster.member(0).propose(add("b")).unwrap();
 
     cluster.start::<S, 1, ORIGINAL>(&[0, 1, 2]);
@@ -193,7 +195,9 @@ fn version_limit_delays_migration<S: Table>() {
     let builder = cluster.builder(0).version_limit(move || shared_limit.load(SeqCst));
     cluster.start_with::<S, 2, ORIGINAL>(0, builder);
     let member = cluster.member(0);
-    assert_contains(member.propose(Command::NeedsVersion2).unwrap_err(), "held at version 1");
+    let error = member.propose(Command::NeedsVersion2).unwrap_err();
+    assert_eq!(error.http_status(), 503);
+    assert_contains(error, "held at version 1");
     assert!(!cluster.contents().contains_key("migration 2"));
 
     limit.store(2, SeqCst);

@@ -67,6 +67,11 @@ impl Sub<Duration> for MonoTime {
 pub trait Clock: Send + Sync + 'static {
     /// Returns the current monotonic time.
     fn now(&self) -> MonoTime;
+    /// Returns a monotonic time that is cheaper to read than [`now`](Self::now), but may advance
+    /// only every 10 ms. It has its own origin. The default implementation calls `now`.
+    fn coarse_now(&self) -> MonoTime {
+        self.now()
+    }
     /// Returns the current wall-clock time.
     ///
     /// It is used for logging, for message timestamps, and to initialize and slowly correct the

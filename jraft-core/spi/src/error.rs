@@ -74,6 +74,9 @@ raft_errors! {
     EACCES = 1016,
     /// The disk of a database is almost full. Not in SOFAJRaft, and never sent to it.
     ENOSPC = 1100,
+    /// The request needs a newer version of the application than a member runs. It can succeed
+    /// after the upgrade. Not in SOFAJRaft, and never sent to it.
+    EVERSION = 1101,
     /// A Raft timeout expired: election, step-down or TimeoutNow.
     ERAFTTIMEDOUT = 10001,
     /// The application's state machine failed.

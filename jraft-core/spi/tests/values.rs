@@ -37,8 +37,8 @@ fn error_codes_match_sofajraft() {
         let error = RaftError::from_number(number);
         assert_eq!((error.number(), error.name()), (number, row["name"].as_str()), "{row:?}");
     }
-    // Only this library has `ENOSPC`.
-    assert_eq!(rows.len() + 1, RaftError::ALL.len());
+    // Only this library has `ENOSPC` and `EVERSION`.
+    assert_eq!(rows.len() + 2, RaftError::ALL.len());
 }
 
 // SOFAJRaft: UtilsTest

@@ -49,6 +49,13 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
     decode_strictly(bytes)
 }
 
+/// Returns whether [`decode`] fails at a field or a variant that `T` lacks, as a newer version of
+/// the application may send it.
+pub(crate) fn has_unknown_name<T: DeserializeOwned>(bytes: &[u8]) -> bool {
+    let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
+    check_depth_and_length(bytes).is_ok() && strict::has_unknown_name::<T, _>(&mut deserializer)
+}
+
 /// Decodes the command of a committed entry.
 pub(super) fn decode_committed<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     decode(bytes).map_err(|error| format!("cannot decode the command: {error}"))
@@ -318,6 +325,29 @@ mod tests {
         assert_eq!(decode_reply::<OldAdd>(&reply, LogIndex(1)).unwrap().amount, 5);
         assert!(decode::<OldAdd>(&reply).is_err());
         assert!(decode_state::<OldAdd>(&encode_state(&add).unwrap()).is_err());
+    }
+
+    #[test]
+    fn tells_unknown_names_from_other_mismatches() {
+        use serde_json::json;
+
+        #[derive(Deserialize)]
+        enum Plain {
+            Add(#[expect(dead_code, reason = "it is only decoded")] Add),
+        }
+        #[derive(Deserialize)]
+        #[serde(tag = "type", deny_unknown_fields)]
+        enum Tagged {
+            Clear {},
+        }
+        let encode = |value| rmp_serde::to_vec_named(&value).unwrap();
+        assert!(has_unknown_name::<Plain>(&encode(json!("Double"))));
+        assert!(has_unknown_name::<Plain>(&encode(json!({"Set": 1}))));
+        assert!(has_unknown_name::<Plain>(&encode(json!({"Add": {"amount": 1, "new": 2}}))));
+        assert!(has_unknown_name::<Tagged>(&encode(json!({"type": "Double"}))));
+        assert!(!has_unknown_name::<Plain>(&encode(json!({"Add": {"amount": "one"}}))));
+        assert!(!has_unknown_name::<Plain>(&encode(json!({"Add": {"amount": 1}}))));
+        assert!(!has_unknown_name::<Plain>(&[0xc1]));
     }
 
     #[test]

@@ -56,6 +56,9 @@ impl<A: Application> fmt::Debug for AppHandle<A> {
 
 impl<A: Application> AppHandle<A> {
     pub(super) fn new(raw: RawHandle, reader: Reader<A::View>) -> Self {
+        if let Reader::Memory(state) = &reader {
+            state.report_to(raw.node().inner().calls());
+        }
         Self { raw, reader, watches: Arc::default() }
     }
 
@@ -98,9 +101,10 @@ impl<A: Application> AppHandle<A> {
     ///   timeout expired, or a retry cannot help: the node is shut down (`ENODESHUTDOWN`), has
     ///   failed or halted, or is [not a member](Rejection::NotMember), or the command is invalid
     ///   (`EINVAL`). A command is invalid
-    ///   if it is too large, cannot be decoded (for example, more than 128 levels of nesting), or
-    ///   requires a `VERSION` that some member does not run yet. It is also invalid if it
-    ///   is proposed from within `apply` or a read closure, because that could deadlock.
+    ///   if it is too large, or cannot be decoded (for example, more than 128 levels of nesting).
+    ///   It is also invalid if it is proposed from within `apply` or a read closure, because that
+    ///   could deadlock. During a rolling upgrade, a command fails with `EVERSION` if the leader
+    ///   cannot decode it, or if it requires a `VERSION` that some member does not run yet.
     ///   A `StoredApp` also rejects commands while its disks are [almost full](Rejection::NoSpace).
     /// - [`Error::Unknown`]: the command may have been applied. This node stopped, its state
     ///   machine [halted](crate::status::NodeStatus::halted), it installed a snapshot that may

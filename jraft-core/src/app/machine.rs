@@ -60,11 +60,11 @@ impl<A: App> StateMachine for AppMachine<A> {
 
 impl<A: App> ForwardingStateMachine for AppMachine<A> {
     fn on_time(&mut self, context: &ApplyContext) {
-        self.state.lock().mutate(|app| app.on_time(context));
+        self.state.lock().on_time(context);
     }
 
     fn wake_at(&self) -> Option<GroupTime> {
-        self.state.lock().read(A::wake_at).ok().flatten()
+        self.state.lock().wake_at()
     }
 }
 

@@ -18,6 +18,7 @@ mod stored;
 mod strict;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod variant;
 mod watch;
 
 use serde::Serialize;

@@ -13,6 +13,7 @@ use super::state::{State, TryReadError};
 use super::{AppHandle, Application};
 use crate::command::watch::ReadKind;
 use crate::error::Error;
+use crate::node::CallName;
 use crate::rejection;
 use crate::state_machine::ApplyError;
 use crate::sync::Mutex;
@@ -35,6 +36,9 @@ type OpenView<V> = Arc<dyn Fn() -> Result<(V, Interrupt), Status> + Send + Sync>
 
 /// Fails if the result of a read of this view must not be used.
 type EndRead<V> = fn(&V) -> Result<(), Status>;
+
+/// Returns the statement in which the read of this view has spent the most time.
+type SlowestStatement<V> = fn(&V) -> Option<String>;
 
 /// Makes the current and all later operations of one view fail. It is called from another thread,
 /// possibly after the view has been dropped, and must then have no effect. It must not block.
@@ -91,6 +95,7 @@ pub(super) enum Reader<V> {
     Database {
         open_view: OpenView<V>,
         end_read: EndRead<V>,
+        slowest_statement: SlowestStatement<V>,
         permits: Arc<Permits>,
         /// Whether the database had a schema when it was opened. A local read must not wait for a
         /// leader, and after a crash the version in the log is unknown until there is one.
@@ -102,12 +107,15 @@ impl<V> Clone for Reader<V> {
     fn clone(&self) -> Self {
         match self {
             Self::Memory(state) => Self::Memory(state.clone()),
-            Self::Database { open_view, end_read, permits, was_migrated } => Self::Database {
-                open_view: Arc::clone(open_view),
-                end_read: *end_read,
-                permits: Arc::clone(permits),
-                was_migrated: Arc::clone(was_migrated),
-            },
+            Self::Database { open_view, end_read, slowest_statement, permits, was_migrated } => {
+                Self::Database {
+                    open_view: Arc::clone(open_view),
+                    end_read: *end_read,
+                    slowest_statement: *slowest_statement,
+                    permits: Arc::clone(permits),
+                    was_migrated: Arc::clone(was_migrated),
+                }
+            }
         }
     }
 }
@@ -118,12 +126,19 @@ impl<V> Reader<V> {
         was_migrated: Arc<AtomicBool>,
         open: impl Fn() -> Result<(V, Interrupt), Status> + Send + Sync + 'static,
         end_read: EndRead<V>,
+        slowest_statement: SlowestStatement<V>,
     ) -> Self {
         let permits = Arc::new(Permits {
             callers: Arc::new(Semaphore::new(MAX_DATABASE_READS)),
             watch_batches: Arc::new(Semaphore::new(MAX_WATCH_BATCHES)),
         });
-        Self::Database { open_view: Arc::new(open), end_read, permits, was_migrated }
+        Self::Database {
+            open_view: Arc::new(open),
+            end_read,
+            slowest_statement,
+            permits,
+            was_migrated,
+        }
     }
 
     pub(super) fn end_read(&self) -> EndRead<V> {
@@ -173,6 +188,15 @@ impl<A: Application> AppHandle<A> {
         &self,
         f: impl FnOnce(&A::View) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
+        self.read_as(CallName::of_function(&f), f).await
+    }
+
+    /// Like [`read`](Self::read), with the name under which the metrics show it.
+    pub(super) async fn read_as<T: Send + 'static>(
+        &self,
+        name: CallName,
+        f: impl FnOnce(&A::View) -> T + Send + 'static,
+    ) -> Result<T, Rejection> {
         self.reader.check_not_reentrant().map_err(|error| self.rejection(error))?;
         // The simulator records when the read starts and when it observes the state.
         #[cfg(feature = "sim")]
@@ -185,7 +209,7 @@ impl<A: Application> AppHandle<A> {
         };
         // Wait until this node has applied the log up to the read index.
         let index = self.raw.read_index().await?;
-        self.read_current_state(index, f).await
+        self.read_current_state(index, name, f).await
     }
 
     /// Like [`read`](Self::read), for a closure that can fail, such as an SQL query.
@@ -213,7 +237,8 @@ impl<A: Application> AppHandle<A> {
         &self,
         f: impl FnOnce(&A::View) -> Result<T, E> + Send + 'static,
     ) -> Result<T, Error> {
-        let result = self.read(|view| f(view).map_err(Into::into)).await?;
+        let name = CallName::of_function(&f);
+        let result = self.read_as(name, |view| f(view).map_err(Into::into)).await?;
         result.map_err(|error| {
             let status = Status::new(RaftError::EINVAL, format!("the query has failed: {error}"));
             Error::Rejected(Rejection::Query(status))
@@ -249,7 +274,7 @@ impl<A: Application> AppHandle<A> {
             return self.read_local(f).await;
         }
         self.reader.check_not_reentrant().map_err(|error| self.rejection(error))?;
-        self.read_when_applied(index, ReadKind::Caller, f).await
+        self.read_when_applied(index, ReadKind::Caller, CallName::of_function(&f), f).await
     }
 
     /// Runs `f` on this node's current state, which may be stale.
@@ -278,26 +303,27 @@ impl<A: Application> AppHandle<A> {
         &self,
         f: impl FnOnce(&A::View) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
-        self.read_current_state(LogIndex::ZERO, f).await
+        self.read_current_state(LogIndex::ZERO, CallName::of_function(&f), f).await
     }
 
     /// Runs `f` on the state. This node must already have applied the entry at `index`.
     ///
     /// If the state is in memory and not locked, `f` runs on the calling thread.
-    async fn read_current_state<T: Send + 'static>(
+    pub(crate) async fn read_current_state<T: Send + 'static>(
         &self,
         index: LogIndex,
+        name: CallName,
         f: impl FnOnce(&A::View) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
         if let Some(error) = self.node().inner().view.halt_reason() {
             return Err(self.rejection(error));
         }
         let Reader::Memory(state) = &self.reader else {
-            return self.read_when_applied(index, ReadKind::Caller, f).await;
+            return self.read_when_applied(index, ReadKind::Caller, name, f).await;
         };
-        match state.try_read(f) {
+        match state.try_read(name, f) {
             Err(TryReadError::Locked(f)) => {
-                self.read_when_applied(index, ReadKind::Caller, f).await
+                self.read_when_applied(index, ReadKind::Caller, name, f).await
             }
             Err(TryReadError::Rejected(error)) => Err(self.rejection(error)),
             Ok(result) => Ok(result),
@@ -313,16 +339,17 @@ impl<A: Application> AppHandle<A> {
         &self,
         index: LogIndex,
         kind: ReadKind,
+        name: CallName,
         f: impl FnOnce(&A::View) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
         let shared = self.node().inner();
-        let (open_view, permits, was_migrated) = match &self.reader {
-            Reader::Database { open_view, permits, was_migrated, .. } => {
-                (open_view, permits, was_migrated)
+        let (open_view, slowest_statement, permits, was_migrated) = match &self.reader {
+            Reader::Database { open_view, slowest_statement, permits, was_migrated, .. } => {
+                (open_view, *slowest_statement, permits, was_migrated)
             }
             Reader::Memory(state) => {
                 let state = state.clone();
-                let query = move || state.lock().read(f);
+                let query = move || state.lock().timed_read(name, f);
                 return shared.query_when_applied(index, shared.read_limit(), query).result().await;
             }
         };
@@ -338,15 +365,27 @@ impl<A: Application> AppHandle<A> {
 
         let open_view = Arc::clone(open_view);
         let end_read = self.reader.end_read();
+        let calls = Arc::clone(shared.calls());
         let f = move |view: &A::View| {
-            let value = f(view);
+            let value = calls.time_concurrent_read(name, || f(view), || slowest_statement(view));
             // A batch checks the view after each watch, so that a bad page fails only that one.
-            if matches!(kind, ReadKind::WatchBatch) {
-                Ok(value)
-            } else {
-                end_read(view).map(|()| value)
+            match kind {
+                ReadKind::WatchBatch => Ok(value),
+                ReadKind::Caller => end_read(view).map(|()| value),
             }
         };
+        self.read_in_pool(index, open_view, permit, f).await
+    }
+
+    /// Opens a view once this node has applied the entry at `index`, and runs `f` on it.
+    async fn read_in_pool<T: Send + 'static>(
+        &self,
+        index: LogIndex,
+        open_view: OpenView<A::View>,
+        permit: OwnedSemaphorePermit,
+        f: impl FnOnce(&A::View) -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Rejection> {
+        let shared = self.node().inner();
         let spawner = Arc::clone(&shared.env.spawn);
         let (sender, receiver) = oneshot::channel();
         let cancellation = Arc::new(Cancellation::default());

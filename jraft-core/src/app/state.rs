@@ -6,7 +6,9 @@ use std::sync::Arc;
 use jraft_spi::{RaftError, Status};
 
 use super::App;
-use crate::state_machine::ApplyContext;
+use super::variant::call_name;
+use crate::node::{CallName, CallTimer, Calls, CallsCell};
+use crate::state_machine::{ApplyContext, GroupTime};
 use crate::sync::thread::{ThreadId, current};
 use crate::sync::{Mutex, MutexGuard};
 
@@ -17,6 +19,7 @@ struct Shared<A> {
     value: Mutex<Value<A>>,
     /// The thread that has locked `value`. Used to detect reentrant calls, which would deadlock.
     holder: Mutex<Option<ThreadId>>,
+    calls: CallsCell,
 }
 
 struct Value<A> {
@@ -24,6 +27,7 @@ struct Value<A> {
     /// Set while the application modifies the state. Stays set after a panic, when the state may be
     /// partly updated.
     is_mutating: bool,
+    timer: CallTimer,
 }
 
 /// The reason why [`State::try_read`] did not run its closure.
@@ -42,8 +46,15 @@ impl<A> Clone for State<A> {
 
 impl<A> State<A> {
     pub(super) fn new(app: A) -> Self {
-        let value = Mutex::new(Value { app, is_mutating: false });
-        Self(Arc::new(Shared { value, holder: Mutex::new(None) }))
+        let timer = CallTimer::default();
+        let calls = timer.cell();
+        let value = Mutex::new(Value { app, is_mutating: false, timer });
+        Self(Arc::new(Shared { value, holder: Mutex::new(None), calls }))
+    }
+
+    /// Reports the durations of all later calls to `calls`.
+    pub(super) fn report_to(&self, calls: &Arc<Calls>) {
+        self.0.calls.get_or_init(|| Arc::clone(calls));
     }
 
     /// Locks the state. This blocks, so only the FSM worker may call it.
@@ -52,9 +63,14 @@ impl<A> State<A> {
     }
 
     /// Runs `f` on the state if the lock is free.
-    pub(super) fn try_read<T, F: FnOnce(&A) -> T>(&self, f: F) -> Result<T, TryReadError<F>> {
+    pub(super) fn try_read<T, F: FnOnce(&A) -> T>(
+        &self,
+        name: CallName,
+        f: F,
+    ) -> Result<T, TryReadError<F>> {
         if let Some(value) = self.0.value.try_lock() {
-            return StateGuard::new(value, &self.0.holder).read(f).map_err(TryReadError::Rejected);
+            let mut state = StateGuard::new(value, &self.0.holder);
+            return state.timed_read(name, f).map_err(TryReadError::Rejected);
         }
         self.check_not_reentrant().map_err(TryReadError::Rejected)?;
         Err(TryReadError::Locked(f))
@@ -86,18 +102,35 @@ impl<'a, A> StateGuard<'a, A> {
     where
         A: App,
     {
-        self.mutate(|app| {
-            // Pass the group's replicated time to the application before it applies the command.
-            app.on_time(context);
-            app.apply(cmd)
-        })
+        // Pass the group's replicated time to the application before it applies the command.
+        self.on_time(context);
+        let name = call_name(&cmd);
+        self.mutate(|app, timer| timer.command(name, || app.apply(cmd), || None))
+    }
+
+    pub(super) fn on_time(&mut self, context: &ApplyContext)
+    where
+        A: App,
+    {
+        self.mutate(|app, timer| timer.method("on_time", || app.on_time(context), || None));
+    }
+
+    /// Returns `None` if `apply` has panicked.
+    pub(super) fn wake_at(&mut self) -> Option<GroupTime>
+    where
+        A: App,
+    {
+        self.check_consistent().ok()?;
+        let Value { app, timer, .. } = &mut *self.value;
+        timer.method("wake_at", || app.wake_at(), || None)
     }
 
     /// Runs application code that modifies the state. If it panics, later reads fail.
-    pub(super) fn mutate<T>(&mut self, call: impl FnOnce(&mut A) -> T) -> T {
-        self.value.is_mutating = true;
-        let result = call(&mut self.value.app);
-        self.value.is_mutating = false;
+    fn mutate<T>(&mut self, call: impl FnOnce(&mut A, &mut CallTimer) -> T) -> T {
+        let Value { app, is_mutating, timer } = &mut *self.value;
+        *is_mutating = true;
+        let result = call(app, timer);
+        *is_mutating = false;
         result
     }
 
@@ -107,16 +140,32 @@ impl<'a, A> StateGuard<'a, A> {
         A: App,
     {
         let old = std::mem::replace(&mut self.value.app, app);
-        self.mutate(|app| app.on_restored(old));
+        self.mutate(|app, _| app.on_restored(old));
     }
 
     /// Runs `f` on the state. Fails with `ESTATEMACHINE` if `apply` has panicked.
     pub(super) fn read<T>(&self, f: impl FnOnce(&A) -> T) -> Result<T, Status> {
+        self.check_consistent()?;
+        Ok(f(&self.value.app))
+    }
+
+    /// Like [`Self::read`], for a read of the application, which the metrics show as `name`.
+    pub(super) fn timed_read<T>(
+        &mut self,
+        name: CallName,
+        f: impl FnOnce(&A) -> T,
+    ) -> Result<T, Status> {
+        self.check_consistent()?;
+        let Value { app, timer, .. } = &mut *self.value;
+        Ok(timer.read(name, || f(app)))
+    }
+
+    fn check_consistent(&self) -> Result<(), Status> {
         if self.value.is_mutating {
             let message = "`apply` panicked: the state may contain a partly applied command";
             return Err(Status::new(RaftError::ESTATEMACHINE, message));
         }
-        Ok(f(&self.value.app))
+        Ok(())
     }
 }
 

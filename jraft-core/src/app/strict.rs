@@ -33,12 +33,22 @@ pub(super) fn deserialize_and_inspect<'de, T: Deserialize<'de>, D: Deserializer<
     (result, seen.has_untyped_bytes.get())
 }
 
+/// Returns whether [`deserialize`] fails at the name of a field or a variant.
+pub(super) fn has_unknown_name<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    deserializer: D,
+) -> bool {
+    let seen = Seen::default();
+    T::deserialize(Strict { inner: deserializer, seen: &seen }).is_err()
+        && seen.has_unknown_name.get()
+}
+
 /// What the wrappers have seen of the input.
 #[derive(Default)]
 struct Seen<'de> {
     /// The most recently read string. When a struct skips a field, this is the field's name.
     last_string: Cell<&'de str>,
     has_untyped_bytes: Cell<bool>,
+    has_unknown_name: Cell<bool>,
 }
 
 /// Wraps a deserializer, or any of the objects that it exchanges with the type being deserialized.
@@ -82,7 +92,19 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Strict<'_, 'de, D> {
     type Error = D::Error;
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, D::Error> {
+        self.seen.has_unknown_name.set(true);
         Err(Error::custom(format_args!("unknown field `{}`", self.seen.last_string.get())))
+    }
+
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        let visitor = self.wrap(visitor);
+        self.seen.last_string.set("");
+        let result = self.inner.deserialize_identifier(visitor);
+        // The encoder writes names, so any other identifier is from a value of another type.
+        if result.is_err() && !self.seen.last_string.get().is_empty() {
+            self.seen.has_unknown_name.set(true);
+        }
+        result
     }
 
     forward_scalars! {
@@ -94,7 +116,6 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Strict<'_, 'de, D> {
 
     forward_with_visitor! {
         deserialize_any()
-        deserialize_identifier()
         deserialize_option()
         deserialize_seq()
         deserialize_map()
@@ -218,6 +239,7 @@ impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Strict<'a, 'de, A> {
         self,
         seed: S,
     ) -> Result<(S::Value, Self::Variant), A::Error> {
+        let seed = self.wrap(seed);
         let (name, inner) = self.inner.variant_seed(seed)?;
         Ok((name, Strict { inner, seen: self.seen }))
     }

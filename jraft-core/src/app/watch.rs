@@ -9,6 +9,7 @@ use super::read::Reader;
 use super::{AppHandle, Application};
 use crate::command::RawHandle;
 use crate::command::watch::{self, ReadKind, WatchedState};
+use crate::node::CallName;
 
 impl<A: Application> AppHandle<A> {
     /// Waits until `f` returns `Some` for this node's state, and returns that value.
@@ -142,7 +143,7 @@ impl<A: Application> WatchedState for AppHandle<A> {
         kind: ReadKind,
         f: impl FnOnce(&A::View) -> T + Send + 'static,
     ) -> impl Future<Output = Result<T, Rejection>> + Send {
-        self.read_when_applied(index, kind, f)
+        self.read_when_applied(index, kind, CallName::Text("wait_for"), f)
     }
 }
 

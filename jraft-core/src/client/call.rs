@@ -147,7 +147,9 @@ impl PendingCall {
 
 /// Returns the error in `result` if another attempt may succeed.
 pub(super) fn retry_reason(result: &CommandResult) -> Option<&Status> {
-    let final_errors = [RaftError::EINVAL, RaftError::EACCES, RaftError::ESTALE, RaftError::ENOSPC];
+    use RaftError::{EACCES, EINVAL, ENOSPC, ESTALE, EVERSION};
+    // An upgrade outlasts a call, whose retries would delay the calls behind it.
+    let final_errors = [EINVAL, EACCES, ESTALE, ENOSPC, EVERSION];
     error_of(result).filter(|status| !final_errors.contains(&status.error()))
 }
 

@@ -22,11 +22,13 @@ use tokio::sync::{Mutex, Semaphore};
 
 use super::api::{Api, Request};
 use super::protocol::{self, CALL_OVERHEAD, Call, GroupInfo, RequestHeader};
-use crate::app::codec::{decode, encode_reply};
+use crate::app::codec::{decode, encode_reply, has_unknown_name};
+use crate::app::variant::call_name;
 use crate::app::{AppHandle, Application};
 use crate::command::wire::truncated_message;
 use crate::command::{
     CommandResult, Owner, RandomIds, RawHandle, RemoteWait, ReplyFuture, RequestId, RequestKey,
+    Requirements,
 };
 use crate::error::Error;
 use crate::service::{RaftGroupService, StartError};
@@ -66,11 +68,12 @@ impl<A: Application> RaftGroupService<AppHandle<A>> {
         let answer = move |request| {
             let app = app.clone();
             let query = Arc::clone(&query);
+            let name = call_name(&request);
             // The read may run on the state machine's worker. Move a panic back to the caller.
             let read =
                 move |state: &A::View| catch_unwind(AssertUnwindSafe(|| query(state, request)));
             async move {
-                let answer = app.read_local(read).await?;
+                let answer = app.read_current_state(LogIndex::ZERO, name, read).await?;
                 Ok(answer.unwrap_or_else(|panic| resume_unwind(panic)))
             }
         };
@@ -99,6 +102,7 @@ impl<A: Application> RaftGroupService<AppHandle<A>> {
     {
         self.add_client_server::<P, F>(
             self.handle().raw().clone(),
+            |_, command, _| Ok(A::requirements(command)),
             Box::new(allow),
             Box::new(query),
         )
@@ -117,7 +121,15 @@ impl RaftGroupService<RawHandle> {
     where
         F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
     {
-        self.add_client_server::<P, F>(self.handle().clone(), Box::new(allow), Box::new(query))
+        let requirements: RequirementsOf<P> = |member, _, bytes| {
+            member.requirements(bytes).map_err(|error| Status::new(RaftError::EINVAL, error))
+        };
+        self.add_client_server::<P, F>(
+            self.handle().clone(),
+            requirements,
+            Box::new(allow),
+            Box::new(query),
+        )
     }
 }
 
@@ -125,6 +137,7 @@ impl<H> RaftGroupService<H> {
     fn add_client_server<P: Api, F>(
         &self,
         member: RawHandle,
+        requirements: RequirementsOf<P>,
         allow: AccessCheck<P>,
         query: Box<dyn Fn(P::Query) -> F + Send + Sync>,
     ) -> Result<(), StartError>
@@ -137,6 +150,7 @@ impl<H> RaftGroupService<H> {
             name: protocol::request_name(member.node().group()),
             ids: RandomIds::new(node.env.rng.stream(&purpose)),
             member,
+            requirements,
             allow,
             query,
             inline_bytes: Mutex::new(0),
@@ -152,9 +166,14 @@ impl<H> RaftGroupService<H> {
 
 type AccessCheck<P> = Box<dyn Fn(Option<&Identity>, Request<'_, P>) -> bool + Send + Sync>;
 
+/// Returns what a command requires. Only a state machine without types needs its encoding.
+type RequirementsOf<P> =
+    fn(&RawHandle, &<P as Api>::Command, &[u8]) -> Result<Requirements, Status>;
+
 struct Server<P: Api, F> {
     name: String,
     member: RawHandle,
+    requirements: RequirementsOf<P>,
     allow: AccessCheck<P>,
     query: Box<dyn Fn(P::Query) -> F + Send + Sync>,
     ids: RandomIds,
@@ -292,9 +311,11 @@ where
         let disk_full =
             self.member.node().inner().view.with_status(|status| status.disk_full.clone());
         // A member with a full disk could forward a command, but would not learn its result.
-        let submit = |key, command: &[u8]| match &disk_full {
+        let submit = |key, command: &[u8], requirements| match &disk_full {
             Some(status) => Started::Done(CommandResult::Rejected(status.clone())),
-            None => Started::Command(self.member.submit_remote(key, owner, command, wait)),
+            None => {
+                Started::Command(self.member.submit_remote(key, owner, command, requirements, wait))
+            }
         };
 
         let mut started = Vec::with_capacity(calls.len());
@@ -443,14 +464,15 @@ where
         &self,
         call: Call<'_>,
         sender: Option<&Identity>,
-        submit: impl Fn(RequestKey, &[u8]) -> Started<P::Query>,
+        submit: impl Fn(RequestKey, &[u8], Requirements) -> Started<P::Query>,
     ) -> Result<Started<P::Query>, Status> {
         match call {
             Call::Command(key, bytes) => {
                 let command = self.decode(bytes, "command")?;
                 self.authorize(sender, Request::Command(&command), "this command")?;
+                let requirements = (self.requirements)(&self.member, &command, bytes)?;
                 drop(command);
-                Ok(submit(key, bytes))
+                Ok(submit(key, bytes, requirements))
             }
             Call::Query(bytes) => {
                 let query = self.decode(bytes, "query")?;
@@ -498,7 +520,16 @@ where
             let id = self.member.node().id();
             let group = self.member.node().group();
             let name = type_name::<T>();
-            invalid(format!("{id} of group {group} cannot decode the {kind} as `{name}`: {error}"))
+            let problem =
+                format!("{id} of group {group} cannot decode the {kind} as `{name}`: {error}");
+            if !has_unknown_name::<T>(bytes) {
+                return invalid(problem);
+            }
+            let message = format!(
+                "the client and the member run different versions: {problem}; if the client is \
+                 newer, upgrade {id} first"
+            );
+            Status::new(RaftError::EVERSION, message)
         })
     }
 

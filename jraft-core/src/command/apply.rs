@@ -217,6 +217,6 @@ fn apply_all(
     machine: &mut dyn ForwardingStateMachine,
     entries: &mut Entries<'_>,
 ) -> Result<(), ApplyError> {
-    catch_panic("on_apply", || machine.on_apply(entries))??;
+    catch_panic("apply", || machine.on_apply(entries))??;
     entries.check_consumed()
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use jraft_consensus::Rejection;
-use jraft_spi::{ApplyTaskMode, RaftError, Status, env::MonoTime};
+use jraft_spi::{ApplyTaskMode, env::MonoTime};
 
 use super::dedup::owner::Owner;
 use super::dedup::request_id::RequestId;
@@ -110,26 +110,14 @@ impl RawHandle {
         key: RequestKey,
         owner: Owner,
         command: &[u8],
+        requirements: Requirements,
         wait: RemoteWait,
     ) -> ReplyFuture {
-        match (self.member.forwarding.app_info.requirements)(command) {
-            Ok(requirements) => {
-                let mut bytes = envelope::header_with_owner(Some(key), owner);
-                bytes.extend_from_slice(command);
-                // A client that retries could otherwise add blocked commands without limit.
-                ReplyFuture::start(
-                    &self.member,
-                    bytes,
-                    requirements,
-                    ApplyTaskMode::NonBlocking,
-                    Some(wait),
-                )
-            }
-            Err(error) => {
-                let message = format!("{} cannot decode the command: {error}", self.node().id());
-                ReplyFuture::rejected(Rejection::Invalid(Status::new(RaftError::EINVAL, message)))
-            }
-        }
+        let mut bytes = envelope::header_with_owner(Some(key), owner);
+        bytes.extend_from_slice(command);
+        // A client that retries could otherwise add blocked commands without limit.
+        let mode = ApplyTaskMode::NonBlocking;
+        ReplyFuture::start(&self.member, bytes, requirements, mode, Some(wait))
     }
 
     /// Returns a future that fails with `error`, for a command that was rejected before submission.
@@ -145,6 +133,11 @@ impl RawHandle {
 /// Hooks for the simulator.
 #[cfg(feature = "sim")]
 impl RawHandle {
+    /// Returns what an encoded command requires, or why it cannot be decoded.
+    pub(crate) fn requirements(&self, command: &[u8]) -> Result<Requirements, String> {
+        (self.member.forwarding.app_info.requirements)(command)
+    }
+
     /// Returns a handle whose calls go through `interceptor`.
     #[must_use]
     pub fn with_interceptor(&self, interceptor: Arc<dyn ClientInterceptor>) -> Self {

@@ -293,6 +293,6 @@ impl LibraryState {
 pub(super) const APPLIED_TOO_LATE: &str = "it applied the entry too late";
 
 /// Turns a panic in `method` of the application into an error.
-pub(super) fn catch_panic<T>(method: &str, call: impl FnOnce() -> T) -> Result<T, ApplyError> {
+pub(crate) fn catch_panic<T>(method: &str, call: impl FnOnce() -> T) -> Result<T, ApplyError> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|panic| ApplyError::from_panic(method, &*panic))
 }

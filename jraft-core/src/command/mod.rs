@@ -87,6 +87,8 @@ pub(crate) use self::envelope::{RequestKey, SessionCall, header as envelope_head
 pub use self::handle::RawHandle;
 #[cfg(feature = "sim")]
 pub use self::interceptor::{ClientInterceptor, ProposalCallback};
+#[cfg(feature = "wal")]
+pub(crate) use self::library_state::catch_panic;
 pub(crate) use self::load_limit::LoadLimit;
 pub(crate) use self::member::AppInfo;
 #[cfg(feature = "wal")]

@@ -74,7 +74,8 @@ pub(super) fn check_key(key: RequestKey, now: GroupTime) -> Result<(), Status> {
 /// Checks that the log records the application version that a command requires.
 ///
 /// # Errors
-/// - `EINVAL`: a member runs a lower version, which the message names, or a migration has failed.
+/// - `EVERSION`: a member runs a lower version, which the message names, or a migration has failed.
+/// - `EINVAL`: the leader's binary requires a version above its own.
 /// - `EBUSY`: a member's version has not been reported, or is not yet recorded in the log.
 pub(super) fn check_app_version(leader: &Member, required: u32) -> Result<(), Refusal> {
     let is_new = leader.forwarding.awaits_first_migration();
@@ -82,7 +83,7 @@ pub(super) fn check_app_version(leader: &Member, required: u32) -> Result<(), Re
         return Ok(());
     }
     if let Some(failure) = leader.forwarding.app_info.status.failure(AppPart::Migration) {
-        return Err(Refusal::Final(Status::new(RaftError::EINVAL, failure)));
+        return Err(Refusal::Final(Status::new(RaftError::EVERSION, failure)));
     }
     if is_new {
         return Err(Refusal::Temporary(Status::new(RaftError::EBUSY, NO_SCHEMA)));
@@ -98,7 +99,7 @@ pub(super) fn check_app_version(leader: &Member, required: u32) -> Result<(), Re
             "the command needs version {required}, but the group is held at version {limit}, by \
              `version_limit` or until all machines of its cluster are upgraded"
         );
-        return Err(Refusal::Final(Status::new(RaftError::EINVAL, message)));
+        return Err(Refusal::Final(Status::new(RaftError::EVERSION, message)));
     } else if required <= running {
         let message = "all members run the version that the command needs, but that version \
                        cannot be recorded in the log until every member responds";
@@ -108,7 +109,7 @@ pub(super) fn check_app_version(leader: &Member, required: u32) -> Result<(), Re
             "the command needs version {required}; {peer} runs version {running}: upgrade {peer} \
              first, or remove it"
         );
-        return Err(Refusal::Final(Status::new(RaftError::EINVAL, message)));
+        return Err(Refusal::Final(Status::new(RaftError::EVERSION, message)));
     } else if let Some(peer) = common_version.unreported_member {
         let message = format!("{peer} has not reported its version: start it, or remove it");
         Status::new(RaftError::EBUSY, message)

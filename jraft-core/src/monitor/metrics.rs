@@ -1,6 +1,6 @@
 //! The table of per-node metrics: name, help text, and how to read the value.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Add;
 
 use jraft_consensus::{
@@ -47,17 +47,19 @@ pub(super) enum Reader {
     /// One counter for each value of a label. The string is the label's name.
     Counters(&'static str, fn(&Source) -> Vec<(&str, u64)>),
     Histogram(fn(&Source) -> &HistogramSnapshot),
+    /// One histogram for each value of a label. The string is the label's name.
+    Histograms(&'static str, fn(&Source) -> &BTreeMap<String, HistogramSnapshot>),
     /// A gauge of 1 for each value of a label. The string is the label's name.
     Set(&'static str, fn(&Source) -> BTreeSet<String>),
     /// One gauge for each peer. Only leaders report these.
     Peers(fn(&PeerReport) -> f64),
 }
 
-use Reader::{Counter, Counters, Gauge, Gauges, Histogram, Peers, Set};
+use Reader::{Counter, Counters, Gauge, Gauges, Histogram, Histograms, Peers, Set};
 
 const fn metric(name: &'static str, help: &'static str, read: Reader) -> Metric {
     let scope = match read {
-        Counter(_) | Counters(..) | Histogram(_) => Scope::Sum,
+        Counter(_) | Counters(..) | Histogram(_) | Histograms(..) => Scope::Sum,
         Gauge(_) | Gauges(..) | Set(..) | Peers(_) => Scope::Group,
     };
     Metric { name, help, read, scope }
@@ -227,8 +229,18 @@ pub(super) const METRICS: &[Metric] = &[
     ),
     metric(
         "apply_seconds",
-        "Proposal stage 4: duration of one on_apply call, which applies a batch",
+        "Proposal stage 4: time to apply a batch. A `StoredApp` only stores its writes here",
         Histogram(|node| &node.metrics.proposals.apply),
+    ),
+    metric(
+        "command_seconds",
+        "Time that `apply` of an `App` or a `StoredApp` runs for one command, by its `name`",
+        Histograms("name", |node| &node.metrics.calls.commands),
+    ),
+    metric(
+        "read_seconds",
+        "Time that the closure or the query of one read runs, by its `name`",
+        Histograms("name", |node| &node.metrics.calls.reads),
     ),
     metric(
         "reads_total",
@@ -502,6 +514,6 @@ fn by_transfer_kind(
     kinds.into_iter().filter_map(of_kind).collect()
 }
 
-fn labelled_counts(counts: &std::collections::BTreeMap<String, u64>) -> Vec<(&str, u64)> {
+fn labelled_counts(counts: &BTreeMap<String, u64>) -> Vec<(&str, u64)> {
     counts.iter().map(|(name, count)| (name.as_str(), *count)).collect()
 }

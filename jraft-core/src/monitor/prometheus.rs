@@ -122,7 +122,8 @@ fn total_families(
         let sources = match (metric.scope, &metric.read) {
             (Scope::Group, _) => continue,
             (Scope::Log, _) => logs,
-            (_, Reader::Counter(_) | Reader::Counters(..) | Reader::Histogram(_)) => &sums,
+            (_, Reader::Counter(_) | Reader::Counters(..)) => &sums,
+            (_, Reader::Histogram(_) | Reader::Histograms(..)) => &sums,
             _ => &groups,
         };
         families.push(read_family(metric, sources));
@@ -188,6 +189,11 @@ fn read_family(metric: &Metric, sources: &[Labelled]) -> Family {
                 }
             }
             Reader::Histogram(read) => histograms.push((labels.clone(), read(source).clone())),
+            Reader::Histograms(label, read) => {
+                for (label_value, histogram) in read(source) {
+                    histograms.push((with_label(labels, label, label_value), histogram.clone()));
+                }
+            }
         }
     }
 
@@ -197,7 +203,7 @@ fn read_family(metric: &Metric, sources: &[Labelled]) -> Family {
             Samples::Gauge(samples)
         }
         Reader::Counter(_) | Reader::Counters(..) => Samples::Counter(samples),
-        Reader::Histogram(_) => Samples::Histogram(histograms),
+        Reader::Histogram(_) | Reader::Histograms(..) => Samples::Histogram(histograms),
     };
     Family::new(name, help, samples)
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use jraft_consensus::Role;
 use jraft_consensus::event::Event;
-use jraft_consensus::health::{FsmMethod, SLOW_CALL_THRESHOLD, SlowCall};
+use jraft_consensus::health::{Blocker, FsmMethod, SLOW_CALL_THRESHOLD, SlowCall};
+use jraft_consensus::node_state::NodeState;
 use jraft_spi::sim::threshold;
 use jraft_spi::{RaftError, Status};
 use tokio::sync::oneshot;
@@ -16,9 +17,13 @@ use super::metrics::node_metrics::FsmCall;
 use super::node_impl::NodeImpl;
 use super::pings::PingSampler;
 use crate::sync::atomic::Ordering;
+use crate::worker::fsm::{LOAD_METHOD, SAVE_METHOD};
 
 /// How long a shutdown waits for the application and the disk, beyond `shutdown_timeout_ms`.
 const STALL_TIMEOUT_MS: u64 = 30_000;
+
+/// A write to the log that takes this long shows that the disk is slow, not merely in use.
+const SLOW_DISK_TIME: Duration = Duration::from_secs(2);
 
 /// What the periodic checks of a node keep from one second to the next.
 struct PeriodicChecks {
@@ -78,6 +83,41 @@ impl NodeImpl {
         call.map(|call| (call.method, now.since(call.started_at)))
     }
 
+    /// Returns why the running call of `method` has not returned.
+    pub(super) fn blocker(&self, method: FsmMethod) -> Blocker {
+        if self.extract_command.is_none() {
+            return Blocker::Callback(method.name());
+        }
+        let database_wait = || self.lifecycle.database_wait.lock().clone();
+        if let Some(blocker) = self.calls().running().or_else(database_wait) {
+            return blocker;
+        }
+        let stall_time = self.storage.log.metrics.stall_time(self.env.clock.now());
+        match method {
+            FsmMethod::Other(SAVE_METHOD | LOAD_METHOD) => Blocker::Snapshot,
+            _ if !self.with_state(NodeState::has_database) => {
+                Blocker::Method(self.method_name(method))
+            }
+            _ if stall_time >= SLOW_DISK_TIME => Blocker::SlowDisk,
+            _ => Blocker::Writes,
+        }
+    }
+
+    /// Returns the name of `method` in the terms of the application, which may have no `on_apply`.
+    pub(super) fn method_name(&self, method: FsmMethod) -> &'static str {
+        match method {
+            FsmMethod::Apply if self.with_state(NodeState::has_database) => "storing writes",
+            FsmMethod::Apply if self.extract_command.is_some() => "apply",
+            _ => method.name(),
+        }
+    }
+
+    /// Reports what a write to the database waits for, or with `None` that it no longer waits.
+    #[cfg(feature = "wal")]
+    pub(crate) fn set_database_wait(&self, blocker: Option<Blocker>) {
+        *self.lifecycle.database_wait.lock() = blocker;
+    }
+
     /// Reports that the current state machine call has advanced to `method`.
     pub(crate) fn mark_call_as(&self, method: FsmMethod) {
         let mut running_call = self.lifecycle.running_fsm_call.lock();
@@ -109,7 +149,7 @@ impl NodeImpl {
         };
         let long_call = call.map(slow_call).filter(|call| call.elapsed >= SLOW_CALL_THRESHOLD);
         match long_call {
-            Some(call) => self.inbox.send(Event::StuckCall(call)),
+            Some(call) => self.inbox.send(Event::StuckCall(call, self.blocker(call.method))),
             None if was_long => self.inbox.send(Event::CallReturned),
             None => {}
         }
@@ -146,10 +186,12 @@ impl NodeImpl {
 
         let snapshots = self.storage.snapshots.as_ref();
         let blocked_in = match self.current_fsm_call() {
-            Some((method, _)) => method.name(),
-            None if snapshots.is_some_and(|worker| worker.thread.is_running()) => "a snapshot",
-            None if self.fsm.thread.is_running() => "its state machine",
-            None => "its log storage",
+            Some((method, _)) => self.blocker(method).activity(),
+            None if snapshots.is_some_and(|worker| worker.thread.is_running()) => {
+                Blocker::Snapshot.activity()
+            }
+            None if self.fsm.thread.is_running() => "its state machine".to_owned(),
+            None => "its log storage".to_owned(),
         };
         let id = &self.id;
         let seconds = timeout.as_secs();

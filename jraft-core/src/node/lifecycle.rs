@@ -452,7 +452,7 @@ impl FsmHost for NodeImpl {
         let duration = now.since(returned.started_at);
         let slow_threshold = self.election_timeout() / 10;
         if duration > slow_threshold {
-            self.recorder.add(now, LogEvent::SlowCall(returned.method.name(), duration));
+            self.recorder.add(now, LogEvent::SlowCall(self.method_name(returned.method), duration));
         }
     }
 }

@@ -41,6 +41,7 @@ pub(crate) use self::app_status::{AppPart, AppStatus};
 pub(crate) use self::event_loop::EventLoop;
 pub(crate) use self::lifecycle::NodeParts;
 pub(crate) use self::limits::{Charge, LimitSettings, ProcessLimits};
+pub(crate) use self::metrics::calls::{CallName, CallTimer, Calls, CallsCell};
 pub(crate) use self::node_impl::{ExtractCommand, NodeImpl};
 #[cfg(feature = "sim")]
 pub use self::snapshot::export::copy_state;

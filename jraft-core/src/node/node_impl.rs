@@ -33,6 +33,7 @@ use bytes::Bytes;
 use jraft_consensus::completion::DoneQueue;
 use jraft_consensus::effect::Responder;
 use jraft_consensus::event::Event;
+use jraft_consensus::health::Blocker;
 use jraft_consensus::node_state::NodeState;
 use jraft_consensus::reason::Reason;
 use jraft_consensus::{NodeStatus, Rejection, Role};
@@ -43,6 +44,7 @@ use jraft_spi::{LogEntry, NodeId, NodeOptions, RaftError, RpcProtocol, Status};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::event_loop::EventLoop;
+use super::metrics::calls::Calls;
 use super::metrics::node_metrics::{FsmCall, NodeCounters};
 use super::metrics::recorder::Recorder;
 use super::proposal_queue::{ProposalQueue, WhenFull};
@@ -142,6 +144,8 @@ pub(super) struct Lifecycle {
     pub(super) fsm_thread: Arc<Mutex<Option<ThreadId>>>,
     /// The call into the application that the FSM worker is running.
     pub(super) running_fsm_call: Mutex<Option<FsmCall>>,
+    /// What a write to the database is waiting for.
+    pub(super) database_wait: Mutex<Option<Blocker>>,
 }
 
 impl NodeImpl {
@@ -173,7 +177,7 @@ impl NodeImpl {
                 done_queue,
                 Arc::clone(&env.clock),
             ),
-            metrics: NodeCounters::new(env.clock.now()),
+            metrics: NodeCounters::new(&env.clock, &env.log),
             id,
             options,
             extract_command,
@@ -194,6 +198,11 @@ impl NodeImpl {
             #[cfg(feature = "sim")]
             iterations: AtomicU64::new(0),
         })
+    }
+
+    /// Returns the durations of the application's commands and reads.
+    pub(crate) const fn calls(&self) -> &Arc<Calls> {
+        &self.metrics.calls
     }
 
     /// Returns the snapshot worker of a node that has snapshot storage.

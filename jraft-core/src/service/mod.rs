@@ -14,6 +14,8 @@ mod connection_quota;
 mod engine;
 mod error;
 mod group_service;
+#[cfg(feature = "axum")]
+pub(crate) mod http_error;
 pub(crate) mod logging;
 mod plan;
 mod processors;

@@ -56,6 +56,9 @@ impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for ApplyError {
         let error = error.into();
         let mut message = error.to_string();
         for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
+            if is_sqlite_result_code(cause) {
+                continue;
+            }
             let cause = cause.to_string();
             // Some errors repeat their cause in their own message.
             if !message.contains(&cause) {
@@ -64,6 +67,13 @@ impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for ApplyError {
         }
         Self::new(message)
     }
+}
+
+/// Returns whether `cause` is the result code that rusqlite attaches to each message of SQLite. It
+/// adds nothing, and most messages have the code that reads "SQL logic error". This crate does not
+/// depend on rusqlite, so it cannot check the type.
+fn is_sqlite_result_code(cause: &dyn Error) -> bool {
+    cause.to_string().starts_with("Error code ") && format!("{cause:?}").contains("extended_code")
 }
 
 impl fmt::Debug for ApplyError {

@@ -4,7 +4,14 @@ use std::sync::{Arc, Mutex};
 
 /// The messages of the lines that were logged so far. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Messages(Arc<Mutex<Vec<String>>>);
+pub struct Messages(Arc<Mutex<Vec<Line>>>);
+
+#[derive(Debug)]
+struct Line {
+    message: String,
+    /// Each field as ` key=value`.
+    fields: String,
+}
 
 impl Messages {
     /// Returns a logger that adds to these messages.
@@ -14,7 +21,17 @@ impl Messages {
 
     /// Returns the messages that contain `part`.
     pub fn containing(&self, part: &str) -> Vec<String> {
-        self.0.lock().unwrap().iter().filter(|message| message.contains(part)).cloned().collect()
+        self.find(part, |line| line.message.clone())
+    }
+
+    /// Like [`containing`](Self::containing), but appends each field as ` key=value`.
+    pub fn with_fields(&self, part: &str) -> Vec<String> {
+        self.find(part, |line| [&*line.message, &line.fields].concat())
+    }
+
+    fn find(&self, part: &str, format: fn(&Line) -> String) -> Vec<String> {
+        let lines = self.0.lock().unwrap();
+        lines.iter().filter(|line| line.message.contains(part)).map(format).collect()
     }
 }
 
@@ -22,8 +39,21 @@ impl slog::Drain for Messages {
     type Ok = ();
     type Err = slog::Never;
 
-    fn log(&self, record: &slog::Record<'_>, _: &slog::OwnedKVList) -> Result<(), slog::Never> {
-        self.0.lock().unwrap().push(record.msg().to_string());
+    fn log(
+        &self,
+        record: &slog::Record<'_>,
+        values: &slog::OwnedKVList,
+    ) -> Result<(), slog::Never> {
+        let mut line = Line { message: record.msg().to_string(), fields: String::new() };
+        slog::KV::serialize(&(record.kv(), values), record, &mut line).unwrap();
+        self.0.lock().unwrap().push(line);
+        Ok(())
+    }
+}
+
+impl slog::Serializer for Line {
+    fn emit_arguments(&mut self, key: slog::Key, value: &std::fmt::Arguments<'_>) -> slog::Result {
+        self.fields += &format!(" {key}={value}");
         Ok(())
     }
 }

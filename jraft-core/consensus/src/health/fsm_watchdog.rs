@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 
+use super::Blocker;
 use crate::effect::Step;
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
@@ -137,9 +138,9 @@ impl NodeState {
         self.hand_over_if_due(step);
     }
 
-    pub(crate) fn on_stuck_call(&mut self, call: SlowCall, step: &mut Step) {
+    pub(crate) fn on_stuck_call(&mut self, call: SlowCall, blocker: Blocker, step: &mut Step) {
         if self.on_long_state_machine_call(call, step) {
-            step.record(LogEvent::StuckCall(call.method.name(), call.elapsed));
+            step.record(LogEvent::StuckCall(blocker, call.elapsed));
         }
     }
 

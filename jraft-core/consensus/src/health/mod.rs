@@ -51,6 +51,7 @@
 //! addition per entry.
 
 pub mod applied_hashes;
+mod blocker;
 pub(crate) mod disk_watchdog;
 mod fsm_watchdog;
 pub(crate) mod full_disk;
@@ -68,6 +69,7 @@ use jraft_spi::rpc::RpcError;
 use jraft_spi::{LogIndex, PeerId, Term};
 
 use self::applied_hashes::AppliedHashes;
+pub use self::blocker::Blocker;
 use self::disk_watchdog::DiskWatchdog;
 use self::fsm_watchdog::FsmWatchdog;
 pub use self::fsm_watchdog::{FsmMethod, LONG_CALL_THRESHOLD, SLOW_CALL_THRESHOLD, SlowCall};

@@ -11,7 +11,7 @@ use super::support::{Group, peer};
 use crate::effect::TimerKind;
 use crate::event::Event;
 use crate::health::report::new_report;
-use crate::health::{FsmMethod, SlowCall};
+use crate::health::{Blocker, FsmMethod, SlowCall};
 use crate::node_status::NodeStatus;
 use crate::report::{Check, NodeReport};
 
@@ -57,11 +57,8 @@ pub(super) fn report(group: &Group, i: usize) -> NodeReport {
 }
 
 fn report_call(group: &mut Group, i: usize, method: FsmMethod, secs: u64) {
-    let event = Event::StuckCall(SlowCall {
-        method,
-        elapsed: Duration::from_secs(secs),
-        budget: Duration::ZERO,
-    });
+    let call = SlowCall { method, elapsed: Duration::from_secs(secs), budget: Duration::ZERO };
+    let event = Event::StuckCall(call, Blocker::Callback(method.name()));
     group.act(i, |state, step| state.handle_event(event, step));
     run(group, 200);
 }

@@ -22,7 +22,7 @@ use crate::admission::batch::{BatchHeader, BatchOutcome, BatchResponder, Command
 use crate::admission::rounds::{EvaluatedRound, Round};
 use crate::completion::ProposedTask;
 use crate::effect::TimerKind;
-use crate::health::{FsmMethod, SlowCall};
+use crate::health::{Blocker, FsmMethod, SlowCall};
 use crate::node_status::Role;
 
 /// Gets a value only if its batch fails.
@@ -409,7 +409,7 @@ fn long_call_causes_transfer_only_after_its_budget() {
             group.run_heartbeat_rounds(0, 10, 100);
             let [elapsed, budget] = [seconds, 60].map(Duration::from_secs);
             let call = SlowCall { method, elapsed, budget };
-            group.act(0, |state, step| state.on_stuck_call(call, step));
+            group.act(0, |state, step| state.on_stuck_call(call, Blocker::Writes, step));
             group.settle();
             assert_eq!(group.state(0).role() == Role::Leader, is_leader, "{call:?}");
         }

@@ -192,6 +192,7 @@ mod limits;
 mod operator;
 mod parameters;
 mod prepare;
+mod profile;
 mod query;
 mod recorder;
 mod recording;
@@ -464,7 +465,15 @@ impl Store for Sqlite {
     }
 
     fn end_read(view: &View) -> io::Result<()> {
-        view.unless_bad_page(Ok(()))
+        view.end_read()
+    }
+
+    fn slowest_statement(transaction: &Transaction) -> Option<String> {
+        transaction.writer().profile.slowest_statement()
+    }
+
+    fn slowest_query(view: &View) -> Option<String> {
+        view.slowest_statement()
     }
 
     fn verify(view: &View) -> io::Result<()> {

@@ -1,12 +1,13 @@
 //! Runs the scripts of `jraft-admin sql`.
 
+use std::time::Duration;
+
 use jraft_core::ApplyError;
 use jraft_core::admin::{SqlResult, SqlValue};
 use rusqlite::types::ValueRef;
 use rusqlite::{OptionalExtension, Row};
 
 use super::errors::describe_violation;
-use super::recorder::TIMEOUT_HINT;
 use super::rules::MIGRATION_HINT;
 use super::sql::{self, Directive};
 use super::statement::column_names;
@@ -34,7 +35,9 @@ const SCHEMA_INSERTIONS: [&str; 2] = ["INSERT INTO sqlite_schema", "INSERT INTO 
 
 pub(super) fn query(view: &View, script: &str, result: &mut SqlResult) -> Result<(), ApplyError> {
     const WRITES: &str = "it writes, which needs `--write`";
-    for_each_statement(script, |text| {
+    // The library limits the time of a query.
+    let take_timeout = || None;
+    for_each_statement(script, take_timeout, |text| {
         if sql::starts_with_any_of(text, &["analyze"]) {
             return Err(WRITES.into());
         }
@@ -58,19 +61,24 @@ pub(super) fn write(
 ) -> Result<(), ApplyError> {
     check_transactions(script)?;
     let mut has_suspended_keys = false;
-    for_each_statement(script, |text| {
-        let starts_with = |start: &&str| sql::starts_with(text, start);
-        match Directive::parse(text) {
-            Some(Directive::ForeignKeys(true)) if !has_suspended_keys => Ok(()),
-            Some(Directive::ForeignKeys(is_enforced)) => {
-                has_suspended_keys = true;
-                Ok(db.with_recorder(|recorder, db| recorder.set_foreign_keys(db, is_enforced))?)
+    for_each_statement(
+        script,
+        || take_timeout(db),
+        |text| {
+            let starts_with = |start: &&str| sql::starts_with(text, start);
+            match Directive::parse(text) {
+                Some(Directive::ForeignKeys(true)) if !has_suspended_keys => Ok(()),
+                Some(Directive::ForeignKeys(is_enforced)) => {
+                    has_suspended_keys = true;
+                    Ok(db
+                        .with_recorder(|recorder, db| recorder.set_foreign_keys(db, is_enforced))?)
+                }
+                _ if SKIPPED_STATEMENTS.iter().any(starts_with) => Ok(()),
+                _ if SCHEMA_INSERTIONS.iter().any(starts_with) => Err(VIRTUAL_TABLE.into()),
+                _ => run_statement(db, text, result),
             }
-            _ if SKIPPED_STATEMENTS.iter().any(starts_with) => Ok(()),
-            _ if SCHEMA_INSERTIONS.iter().any(starts_with) => Err(VIRTUAL_TABLE.into()),
-            _ => run_statement(db, text, result),
-        }
-    })?;
+        },
+    )?;
     if has_suspended_keys { check_foreign_keys(db) } else { Ok(()) }
 }
 
@@ -120,6 +128,9 @@ fn run_statement(db: &Transaction, text: &str, result: &mut SqlResult) -> Result
 /// Checks all rows, within the time limit of the script.
 fn check_foreign_keys(db: &Transaction) -> Result<(), ApplyError> {
     let violation = db.query_row("PRAGMA foreign_key_check", [], describe_violation).optional();
+    if let Some(limit) = take_timeout(db) {
+        return Err(describe_timeout(limit, "the check of the foreign keys"));
+    }
     let problem = violation.unwrap_or_else(|error| Some(describe_error(&error.into())));
     match problem {
         Some(problem) => Err(format!("the check of the foreign keys has failed: {problem}").into()),
@@ -127,9 +138,18 @@ fn check_foreign_keys(db: &Transaction) -> Result<(), ApplyError> {
     }
 }
 
+fn take_timeout(db: &Transaction) -> Option<Duration> {
+    db.with_recorder(|recorder, _| Ok(recorder.take_timeout())).ok().flatten()
+}
+
+fn describe_timeout(limit: Duration, place: &str) -> ApplyError {
+    format!("it exceeded the time limit of {limit:?} (`--time-limit`) in {place}").into()
+}
+
 /// Calls `run` for each statement, and adds its number and text to an error.
 fn for_each_statement(
     script: &str,
+    take_timeout: impl Fn() -> Option<Duration>,
     mut run: impl FnMut(&str) -> Result<(), ApplyError>,
 ) -> Result<(), ApplyError> {
     if sql::trim_start(script).is_empty() {
@@ -150,8 +170,11 @@ fn for_each_statement(
             _ => check_characters(text).and_then(|()| run(text)),
         };
         result.map_err(|error| {
-            let reason = describe_error(&error);
-            format!("statement {number}, `{:.200}`: {reason:.1000}", text.trim_end())
+            let place = format!("statement {number}, `{:.200}`", text.trim_end());
+            match take_timeout() {
+                Some(limit) => describe_timeout(limit, &place),
+                None => format!("{place}: {:.1000}", describe_error(&error)).into(),
+            }
         })?;
     }
     Ok(())
@@ -164,11 +187,8 @@ fn check_characters(statement: &str) -> Result<(), ApplyError> {
 }
 
 fn describe_error(error: &ApplyError) -> String {
-    // These hints are for the developer of the application.
-    let reason = error.to_string().replace(MIGRATION_HINT, "");
-    let reason = reason.replace(TIMEOUT_HINT, " (`--time-limit`)");
-    // SQLite's code adds nothing to its message.
-    reason.split(": Error code ").next().unwrap_or_default().to_owned()
+    // This hint is for the developer of the application.
+    error.to_string().replace(MIGRATION_HINT, "")
 }
 
 fn add_row(row: &Row<'_>, result: &mut SqlResult) -> Result<(), ApplyError> {

@@ -1,6 +1,7 @@
 //! Records the writes of one call of the application, enforces its limits, and undoes it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use jraft_core::ApplyError;
 use jraft_core::store::{Call, CallKind, Recording};
@@ -13,8 +14,6 @@ use super::sql::{self, Directive};
 use super::writer::Writer;
 use crate::deadline::Deadline;
 
-/// Follows the error about the time limit.
-pub(super) const TIMEOUT_HINT: &str = " (`evaluation_timeout_ms`)";
 const UNFINISHED_WRITE: &str = "a write or a savepoint before the rows of a statement with \
                                 RETURNING are read or dropped; collect them first";
 
@@ -31,6 +30,8 @@ pub(super) struct Recorder {
     failure: Option<String>,
     /// Set with `failure`, if the database itself has failed.
     fault: Option<Error>,
+    /// Whether `failure` is about the time limit, and the application's error must start with it.
+    must_report_timeout: bool,
 }
 
 /// How much of the call's set-up has run. Each part waits for the first statement that needs it.
@@ -72,6 +73,7 @@ impl Recorder {
             savepoints: Vec::new(),
             failure: None,
             fault: None,
+            must_report_timeout: false,
         }
     }
 
@@ -213,8 +215,10 @@ impl Recorder {
 
     /// Makes the call fail, whatever the application does with the returned error.
     pub(super) fn fail(&mut self, writer: &Writer, error: Error) -> Error {
-        let error =
-            if is_interruption(&error) { self.timeout_error() } else { writer.explain(error) };
+        if is_interruption(&error) {
+            return self.time_out();
+        }
+        let error = writer.explain(error);
         if is_fault(&error)
             && let Error::SqliteFailure(code, message) = &error
         {
@@ -222,6 +226,12 @@ impl Recorder {
         }
         self.failure.get_or_insert_with(|| error.to_string());
         error
+    }
+
+    /// Returns the time limit if the call has exceeded it. The caller must then report that itself.
+    pub(super) fn take_timeout(&mut self) -> Option<Duration> {
+        let has_timed_out = std::mem::take(&mut self.must_report_timeout);
+        self.call.timeout.filter(|_| has_timed_out)
     }
 
     /// Ends the call, for which the application has returned `result`. Fails on a fault.
@@ -236,7 +246,7 @@ impl Recorder {
             // The next command of the round uses the same transaction, even if this one has failed.
             writer.set_foreign_keys(true).inspect_err(|_| writer.abort())?;
         }
-        let result = result.and_then(|()| {
+        let result = self.with_timeout_first(result).and_then(|()| {
             let writes = self.complete(writer);
             self.fail_on_error(writer, writes).map_err(|error| ApplyError::new(error.to_string()))
         });
@@ -258,6 +268,20 @@ impl Recorder {
             Some(deadline) => deadline.recording(error),
             None => Recording::Aborted(error),
         })
+    }
+
+    /// Makes the error of a call that has timed out start with that cause. The application may have
+    /// ignored it, replaced it, or added its own context.
+    fn with_timeout_first(&self, result: Result<(), ApplyError>) -> Result<(), ApplyError> {
+        let Some(cause) = self.failure.as_ref().filter(|_| self.must_report_timeout) else {
+            return result;
+        };
+        let message = result.err().map_or_else(|| cause.clone(), |error| error.to_string());
+        if message.starts_with(cause) {
+            return Err(ApplyError::new(message));
+        }
+        let message = message.replace(cause, "timed out");
+        Err(ApplyError::new(format!("{cause}; the application reported: {message}")))
     }
 
     /// Runs the checks that a commit would, and returns the recording.
@@ -391,8 +415,7 @@ impl Recorder {
 
     fn check_deadline(&mut self, writer: &Writer) -> Result<()> {
         if writer.is_past_deadline() {
-            let error = self.timeout_error();
-            return Err(self.fail(writer, error));
+            return Err(self.time_out());
         }
         Ok(())
     }
@@ -415,11 +438,17 @@ impl Recorder {
         )))
     }
 
-    fn timeout_error(&self) -> Error {
+    /// Makes the call fail because of its time limit.
+    fn time_out(&mut self) -> Error {
         let timeout = self.call.timeout.unwrap_or_default();
-        sql_error(format!(
-            "its SQL and Rust code exceeded the time limit of {timeout:?}{TIMEOUT_HINT}"
-        ))
+        let message = format!(
+            "its SQL and Rust code exceeded the time limit of {timeout:?} (`evaluation_timeout_ms`)"
+        );
+        if self.failure.is_none() {
+            self.failure = Some(message.clone());
+            self.must_report_timeout = true;
+        }
+        sql_error(message)
     }
 }
 

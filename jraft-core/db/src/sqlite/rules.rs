@@ -14,6 +14,8 @@ use super::errors::{refused, sql_error};
 use super::sql::{self, is_any_of, is_setting};
 use super::virtual_tables::MODULES;
 
+/// Starts the text of the statements that [`internal`] returns.
+pub(super) const INTERNAL_PREFIX: &str = "/* jraft */";
 /// Follows the error about an unknown table or column.
 pub(super) const MIGRATION_HINT: &str = "; a migration runs only once, so if you have edited one, \
     raise `VERSION` and add another instead";
@@ -173,7 +175,7 @@ pub(super) fn check_names(statement: &str) -> Result<()> {
 /// Marks a statement of the store, so that the application does not find it already authorized in
 /// the cache. The leading comments of the application's statements are removed.
 pub(super) fn internal(sql: &str) -> String {
-    ["/* jraft */", sql].concat()
+    [INTERNAL_PREFIX, sql].concat()
 }
 
 fn refusal(context: AuthContext<'_>, is_migration: bool) -> Option<&'static str> {

@@ -180,15 +180,24 @@ pub(super) fn redact(statement: &str) -> String {
     let mut redacted = String::new();
     let mut tokens = Tokens(statement);
     let mut previous = "";
+    // Whether the token follows `IS DISTINCT FROM`.
+    let mut is_operand = false;
     loop {
         let has_gap = skip_whitespace_and_comments(tokens.0).len() < tokens.0.len();
         let Some(token) = tokens.next() else { return redacted };
         // SQLite takes an unknown name in double quotes for a string.
-        let is_table = is_any_of(previous, &["into", "update", "from", "table"]);
+        let is_table = is_any_of(previous, &["into", "update", "from", "table"]) && !is_operand;
+        is_operand =
+            previous.eq_ignore_ascii_case("distinct") && token.eq_ignore_ascii_case("from");
         let is_literal = token.starts_with(|first: char| first == '\'' || first.is_ascii_digit())
             || (token.starts_with('"') && !is_table);
         redacted += if has_gap { " " } else { "" };
-        redacted += if is_literal { "?" } else { token };
+        if !is_literal {
+            redacted += token;
+        } else if !redacted.ends_with('?') {
+            // A numbered parameter, and a string with a doubled quote, consist of several tokens.
+            redacted += "?";
+        }
         previous = token;
     }
 }

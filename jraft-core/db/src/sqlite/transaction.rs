@@ -117,6 +117,7 @@ impl Transaction {
         if call.max_bytes < usize::MAX {
             writer.value_limit.make_room_for(call.max_bytes as u64);
         }
+        writer.profile.start_call();
         *self.recorder.borrow_mut() = Some(Recorder::new(call, writer));
         let result = run();
         let recorder = self.recorder.take().expect("calls of `record` must not be nested");

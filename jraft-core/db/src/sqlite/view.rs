@@ -14,6 +14,7 @@ use super::connection::Connector;
 use super::errors::{corruption, io_error, is_corruption};
 use super::integrity::Integrity;
 use super::limits::{ValueLimit, lift_value_limit};
+use super::profile::Profile;
 use super::rules::Rules;
 use super::{sql, virtual_tables};
 
@@ -28,7 +29,8 @@ const INTERRUPT_CHECK_INTERVAL: i32 = 4;
 /// is [refused](super#statements-that-are-refused).
 ///
 /// All queries fail with "interrupted" once the caller has left, or the read has kept the
-/// [write-ahead log](super#resources) large for too long.
+/// [write-ahead log](super#resources) large for too long. In the second case, the read
+/// itself then fails with that reason.
 #[derive(Debug)]
 pub struct View {
     /// `None` only in the destructor.
@@ -42,6 +44,7 @@ struct Reader {
     db: Connection,
     rules: Arc<Rules>,
     value_limit: Arc<ValueLimit>,
+    profile: Profile,
 }
 
 /// The state of one view that other threads change. The connection's next view gets a new one.
@@ -52,9 +55,22 @@ struct Read {
     is_interruptible: AtomicBool,
     /// Whether an earlier round of maintenance has found the read running.
     is_old: AtomicBool,
+    /// Whether the store has interrupted the read, as opposed to its caller.
+    is_too_old: AtomicBool,
+    /// Whether the interrupt has failed a query.
+    has_failed: AtomicBool,
 }
 
 impl Read {
+    /// Returns whether the running query must fail.
+    fn check_interrupt(&self) -> bool {
+        let is_interrupted = self.is_interrupted.load(Ordering::Relaxed);
+        if is_interrupted {
+            self.has_failed.store(true, Ordering::Relaxed);
+        }
+        is_interrupted
+    }
+
     fn is_interruptible(&self) -> bool {
         self.is_interruptible.load(Ordering::Relaxed)
     }
@@ -64,7 +80,7 @@ impl Read {
 impl View {
     /// Prepares one statement.
     pub fn prepare(&self, sql: &str) -> Result<CachedStatement<'_>> {
-        let Reader { db, rules, value_limit } = self.reader();
+        let Reader { db, rules, value_limit, .. } = self.reader();
         value_limit.check_statement(sql)?;
         rules.take_refusal();
         db.prepare_cached(sql::trim_start(sql)).map_err(|error| rules.explain(error))
@@ -84,9 +100,27 @@ impl View {
     /// Makes this view interruptible, and limits its values. Neither applies to that of an export.
     pub(super) fn start_read(&self) -> Interrupt {
         self.reader().value_limit.apply(self);
+        self.reader().profile.start_call();
         self.read.is_interruptible.store(true, Ordering::Relaxed);
         let read = Arc::clone(&self.read);
         Box::new(move || read.is_interrupted.store(true, Ordering::Relaxed))
+    }
+
+    /// Fails if a query has met a bad page, or if the store has interrupted one. SQLite's own error
+    /// does not say why.
+    pub(super) fn end_read(&self) -> io::Result<()> {
+        self.unless_bad_page(Ok(()))?;
+        let Read { is_too_old, has_failed, .. } = &*self.read;
+        if is_too_old.load(Ordering::Relaxed) && has_failed.load(Ordering::Relaxed) {
+            let message = "the read was interrupted, because it kept the write-ahead log large for \
+                           too long; divide it into shorter reads";
+            return Err(io::Error::new(io::ErrorKind::Interrupted, message));
+        }
+        Ok(())
+    }
+
+    pub(super) fn slowest_statement(&self) -> Option<String> {
+        self.reader().profile.slowest_statement()
     }
 
     /// Checks the current state of the database, unless that is closed. See [`Integrity::verify`].
@@ -194,6 +228,7 @@ impl Readers {
         let mut is_any_stuck = false;
         for read in reads.iter().filter_map(Weak::upgrade).filter(|read| read.is_interruptible()) {
             if read.is_old.swap(true, Ordering::Relaxed) {
+                read.is_too_old.store(true, Ordering::Relaxed);
                 is_any_stuck |= read.is_interrupted.swap(true, Ordering::Relaxed);
             }
         }
@@ -211,14 +246,15 @@ impl Readers {
             None => {
                 let mut db = self.connector.read_only()?;
                 let value_limit = Arc::clone(&self.connector.value_limit);
-                Reader { rules: Rules::install(&mut db)?, db, value_limit }
+                let profile = Profile::install(&mut db)?;
+                Reader { rules: Rules::install(&mut db)?, db, value_limit, profile }
             }
         };
         lift_value_limit(&reader.db);
         reader.rules.control(&reader.db, "BEGIN")?;
         // SQLite chooses the state at the first read, not at `BEGIN`.
         reader.db.prepare_cached("SELECT 1 FROM sqlite_schema")?.exists([])?;
-        let must_interrupt = move || read.is_interrupted.load(Ordering::Relaxed);
+        let must_interrupt = move || read.check_interrupt();
         reader.db.progress_handler(INTERRUPT_CHECK_INTERVAL, Some(must_interrupt))?;
         Ok(reader)
     }

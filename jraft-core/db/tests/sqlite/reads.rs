@@ -70,6 +70,8 @@ fn read_that_keeps_log_large_is_interrupted_unless_export_does_too() {
     drop(Sqlite::start_read(&new_read));
     member.store.maintain().unwrap();
     assert_eq!([&old_read, &new_read].map(is_usable), [false, true]);
+    assert_contains(Sqlite::end_read(&old_read).unwrap_err(), "kept the write-ahead log large");
+    Sqlite::end_read(&new_read).unwrap();
     assert!(member.store.problems().is_empty());
     member.store.maintain().unwrap();
     assert_contains(member.store.problems().concat(), "its closure has not returned");

@@ -15,7 +15,8 @@
 //! - **An exceeded quota** counts as a full disk.
 //! - **No file is mapped into memory,** where an I/O error would end the process.
 //!
-//! Its connections also correct the function `printf` of older versions of SQLite (`printf.rs`).
+//! Its connections also correct the function `printf` of older versions of SQLite (`printf.rs`),
+//! and time their statements (`profile.rs`).
 //!
 //! Other users of SQLite in the process are not affected. Any program can read the files, except
 //! while they are open with [`WalIndex::Heap`]. The pages that it writes have no checksums, and so
@@ -25,6 +26,7 @@ mod database_file;
 mod file;
 mod page;
 mod printf;
+mod profile;
 mod registration;
 mod system_file;
 mod temporary_file;
@@ -42,6 +44,7 @@ use parking_lot::RwLock;
 use rusqlite::{Connection, OpenFlags, ffi};
 
 pub use self::printf::correct_printf;
+pub use self::profile::{StatementRun, observe_statements};
 use self::registration::Registration;
 use self::wal::Frames;
 use self::wal::mark::{Mark, MarkFile};
@@ -120,6 +123,7 @@ impl Vfs {
     pub fn connect(&self, path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
         let db = Connection::open_with_flags_and_vfs(path, flags, self.0.registration.name())?;
         correct_printf(&db)?;
+        profile::enable(&db);
         if self.has_checksums() {
             // This affects only a file that is still empty.
             let mut bytes = page::RESERVED_BYTES as c_int;

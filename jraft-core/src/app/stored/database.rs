@@ -18,7 +18,7 @@ use super::space::{FullDiskRetry, UntilDiskFull};
 use super::{Store, StoredApp, TransactionOf, ViewOf};
 use crate::app::read::Reader;
 use crate::command::wire::get_bytes;
-use crate::node::{AppPart, AppStatus, Node};
+use crate::node::{AppPart, AppStatus, CallTimer, Node};
 use crate::service::Location;
 use crate::state_machine::{
     ApplyContext, ApplyError, DATABASE_FILE, Database, EntryWrites, GroupTime, PendingSync,
@@ -46,6 +46,7 @@ pub(in crate::app) struct StoredDatabase<A: StoredApp> {
     /// Unset during the start, in a test, and in a simulation.
     pub(super) node: Arc<OnceLock<Node>>,
     pub(super) status: Arc<AppStatus>,
+    pub(super) timer: CallTimer,
     /// Set by `open`.
     store: Option<Arc<DynStore<A>>>,
     /// The same store for handles, which must not keep it open after a shutdown.
@@ -88,6 +89,7 @@ impl<A: StoredApp> StoredDatabase<A> {
             corruption: Corruption::new(&node),
             node,
             status: Arc::default(),
+            timer: CallTimer::default(),
             store: None,
             weak_store: Arc::default(),
             was_migrated: Arc::new(AtomicBool::new(false)),
@@ -123,7 +125,7 @@ impl<A: StoredApp> StoredDatabase<A> {
             Ok((view, interrupt))
         };
         let end = |view: &_| A::Store::end_read(view).map_err(read_error);
-        Reader::database(Arc::clone(&self.was_migrated), open, end)
+        Reader::database(Arc::clone(&self.was_migrated), open, end, A::Store::slowest_query)
     }
 
     pub(super) fn maintenance(&self) -> impl Fn() -> io::Result<()> + use<A> {
@@ -228,6 +230,7 @@ impl<A: StoredApp> StoredDatabase<A> {
         let result = evaluation::wake_at(
             &*self.app,
             store,
+            &mut self.timer,
             self.schema_version,
             self.time,
             timeout,
@@ -381,9 +384,16 @@ impl<A: StoredApp> Database for StoredDatabase<A> {
     fn begin_round(&mut self) -> io::Result<Box<dyn RoundEvaluator + '_>> {
         self.clear_if_needed()?;
         let store = self.store.as_deref().expect(OPENED_FIRST);
-        let Self { app, status, corruption, on_time_backoff, pause_retry, .. } = self;
-        let round =
-            StoredRound::begin(&**app, store, status, corruption, on_time_backoff, pause_retry)?;
+        let Self { app, status, corruption, timer, on_time_backoff, pause_retry, .. } = self;
+        let round = StoredRound::begin(
+            &**app,
+            store,
+            status,
+            corruption,
+            timer,
+            on_time_backoff,
+            pause_retry,
+        )?;
         Ok(Box::new(round))
     }
 

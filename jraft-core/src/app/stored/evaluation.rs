@@ -6,7 +6,6 @@
 //! version.
 
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -16,11 +15,13 @@ use jraft_spi::{RaftError, Status};
 use super::backoff::{AbortBackoff, PauseRetry};
 use super::corruption::Corruption;
 use super::database::{DynStore, replay_entry};
-use super::sql::SqlCommand;
-use super::{Call, CallKind, Recording, StoredApp, TransactionOf};
+use super::sql::{SQL_CALL_NAME, SqlCommand};
+use super::{Call, CallKind, Recording, Store, StoredApp, TransactionOf};
 use crate::app::codec::{decode_committed, encode_failure, encode_reply};
+use crate::app::variant::call_name;
+use crate::command::catch_panic;
 use crate::command::wire::put_bytes;
-use crate::node::{AppPart, AppStatus};
+use crate::node::{AppPart, AppStatus, CallName, CallTimer};
 use crate::state_machine::{
     ApplyContext, ApplyError, Evaluation, EvaluationContext, GroupTime, RoundEvaluator,
     SnapshotReader, is_corruption,
@@ -38,6 +39,7 @@ pub(super) struct StoredRound<'a, A: StoredApp> {
     transaction: TransactionOf<A>,
     status: &'a AppStatus,
     corruption: &'a Corruption,
+    timer: &'a mut CallTimer,
     on_time_backoff: &'a mut AbortBackoff,
     pause_retry: &'a mut PauseRetry,
     reply_buffer: BytesMut,
@@ -69,6 +71,7 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         store: &'a DynStore<A>,
         status: &'a AppStatus,
         corruption: &'a Corruption,
+        timer: &'a mut CallTimer,
         on_time_backoff: &'a mut AbortBackoff,
         pause_retry: &'a mut PauseRetry,
     ) -> io::Result<Self> {
@@ -80,6 +83,7 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
             transaction,
             status,
             corruption,
+            timer,
             on_time_backoff,
             pause_retry,
             reply_buffer,
@@ -96,7 +100,7 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         // An operator must be able to repair the rows on which `on_time` exceeds its time limit.
         if let Some(sql) = SqlCommand::decode(command) {
             let call = Call { timeout: Some(sql.time_limit), ..command_call(context, writes) };
-            return self.record_reply(&call, writes, |_, transaction, buffer| {
+            return self.record_reply(SQL_CALL_NAME, &call, writes, |_, transaction, buffer| {
                 Ok(encode_reply(buffer, &sql.run::<A::Store>(transaction)?))
             });
         }
@@ -120,9 +124,13 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
 
         // The command must not repeat the random numbers of `on_time`.
         let call = Call { seed: !context.seed, ..command_call(context, writes) };
-        let result = record::<A, _>(self.store, &self.transaction, &call, "on_time", || {
-            self.app.on_time(&self.transaction, &context.entry)
-        });
+        let transaction = &self.transaction;
+        let run = || self.app.on_time(transaction, &context.entry);
+        let result = self.timer.method(
+            "on_time",
+            || record::<A, _>(self.store, transaction, &call, "on_time", run),
+            || A::Store::slowest_statement(transaction),
+        );
         let result = self.corruption.watch(result);
         // A bad page that only `on_time` needs must not fail every command.
         let is_aborted = result.as_ref().map_or_else(is_corruption, is_aborted);
@@ -147,9 +155,14 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         command: &[u8],
         writes: &mut Vec<u8>,
     ) -> io::Result<Result<Bytes, Failure>> {
+        let command = match catch_panic("apply", || decode_committed::<A::Command>(command)) {
+            Ok(Ok(command)) => command,
+            Ok(Err(message)) => return Ok(Err(Failure::new(message, /* is_aborted */ false))),
+            Err(panic) => return Ok(Err(Failure::new(panic, /* is_aborted */ false))),
+        };
         let call = command_call(context, writes);
-        self.record_reply(&call, writes, |app, transaction, buffer| {
-            let reply = app.apply(transaction, &context.entry, decode_committed(command)?)?;
+        self.record_reply(call_name(&command), &call, writes, |app, transaction, buffer| {
+            let reply = app.apply(transaction, &context.entry, command)?;
             Ok(encode_reply(buffer, &reply))
         })
     }
@@ -158,15 +171,20 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
     /// `writes`.
     fn record_reply(
         &mut self,
+        name: CallName,
         call: &Call,
         writes: &mut Vec<u8>,
-        run: impl Fn(&A, &TransactionOf<A>, &mut BytesMut) -> Result<Bytes, ApplyError>,
+        run: impl FnOnce(&A, &TransactionOf<A>, &mut BytesMut) -> Result<Bytes, ApplyError>,
     ) -> io::Result<Result<Bytes, Failure>> {
         // A panic during the encoding of the previous reply may have left a part of it.
         self.reply_buffer.clear();
-        let result = record::<A, _>(self.store, &self.transaction, call, "apply", || {
-            run(self.app, &self.transaction, &mut self.reply_buffer)
-        })?;
+        let transaction = &self.transaction;
+        let run = || run(self.app, transaction, &mut self.reply_buffer);
+        let result = self.timer.command(
+            name,
+            || record::<A, _>(self.store, transaction, call, "apply", run),
+            || A::Store::slowest_statement(transaction),
+        )?;
         let (reply, recording) = match result {
             Ok(success) => success,
             Err(failure) => return Ok(Err(failure)),
@@ -235,7 +253,9 @@ impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
         context: &EvaluationContext,
         from: u32,
     ) -> io::Result<Result<Vec<u8>, String>> {
-        match migrate(self.app, self.store, &self.transaction, context, from) {
+        let transaction = &self.transaction;
+        let run = || migrate(self.app, self.store, transaction, context, from);
+        match self.timer.method("migrate", run, || A::Store::slowest_statement(transaction)) {
             // A retry would fill the disk again, and pause the commands that could free space.
             Err(error) if is_disk_full(&error) => {
                 let version = context.entry.version;
@@ -336,16 +356,21 @@ pub(super) fn convert<A: StoredApp>(
 pub(super) fn wake_at<A: StoredApp>(
     app: &A,
     store: &DynStore<A>,
+    timer: &mut CallTimer,
     version: u32,
     time: GroupTime,
     timeout: Option<Duration>,
     backoff: &mut AbortBackoff,
 ) -> io::Result<Result<Option<GroupTime>, String>> {
     let call = Call { time, timeout, ..Call::new(CallKind::Command) };
-    let attempt = || {
+    let mut attempt = || {
         let transaction = store.begin()?;
         let run = || app.wake_at(&transaction, version);
-        record::<A, _>(store, &transaction, &call, "wake_at", run)
+        timer.method(
+            "wake_at",
+            || record::<A, _>(store, &transaction, &call, "wake_at", run),
+            || A::Store::slowest_statement(&transaction),
+        )
     };
     let mut result = attempt()?;
     // In an idle group, no later entry would cause another call.
@@ -365,12 +390,13 @@ fn record<A: StoredApp, T>(
     transaction: &TransactionOf<A>,
     call: &Call,
     function: &str,
-    mut run: impl FnMut() -> Result<T, ApplyError>,
+    run: impl FnOnce() -> Result<T, ApplyError>,
 ) -> io::Result<Result<(T, Vec<u8>), Failure>> {
+    let mut run = Some(run);
     let mut value = None;
     let recording = store.record(transaction, call, &mut || {
-        let result = catch_unwind(AssertUnwindSafe(&mut run));
-        value = Some(result.map_err(|panic| ApplyError::from_panic(function, &*panic))??);
+        let run = run.take().ok_or("the store has run one call twice")?;
+        value = Some(catch_panic(function, run)??);
         Ok(())
     });
     let recording = match recording {

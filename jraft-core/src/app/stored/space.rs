@@ -4,6 +4,7 @@ use std::io::{self, Read};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use jraft_consensus::health::Blocker;
 use jraft_spi::storage::is_disk_full;
 
 use crate::node::{Node, NodeImpl};
@@ -67,10 +68,14 @@ impl FullDiskRetry {
         }
 
         let enough = self.free_bytes() + MIN_FREED_BYTES;
+        let blocker = if is_full { Blocker::FullDisk } else { Blocker::BusyDatabase };
         for _ in 0..self.polls {
             if self.running_node().is_none() || self.free_bytes() >= enough {
+                node.set_database_wait(None);
                 break;
             }
+            // Another write may have stopped waiting since the last poll.
+            node.set_database_wait(Some(blocker.clone()));
             node.env.clock.sleep_blocking(POLL_INTERVAL);
         }
 
@@ -88,6 +93,15 @@ impl FullDiskRetry {
 
     fn free_bytes(&self) -> u64 {
         self.location.disk_space().map_or(0, |space| space.free_bytes)
+    }
+}
+
+impl Drop for FullDiskRetry {
+    fn drop(&mut self) {
+        let has_waited = !self.last_warning.is_empty();
+        if has_waited && let Some(node) = self.node.get() {
+            node.inner().set_database_wait(None);
+        }
     }
 }
 

@@ -20,6 +20,7 @@ use crate::command::sql::{
 };
 use crate::command::{MAX_REPLY_LEN, RequestId, RequestKey, Requirements, envelope_header};
 use crate::error::Error;
+use crate::node::CallName;
 use crate::service::admin::codec::{MAX_BODY_BYTES, decode, encode};
 use crate::service::admin::describe_sender;
 use crate::service::{RaftGroupService, StartError};
@@ -30,6 +31,8 @@ use crate::state_machine::ApplyError;
 const PREFIX: u8 = 0xc1;
 /// An operator may need to delete rows while the disks are almost full.
 const REQUIREMENTS: Requirements = Requirements::version(1);
+/// The name of an operator's queries and writes in the metrics.
+pub(super) const SQL_CALL_NAME: CallName = CallName::Text("jraft-admin sql");
 /// The part of a message that is kept for what surrounds a result.
 const RESPONSE_OVERHEAD_BYTES: usize = 1 << 10;
 
@@ -115,7 +118,7 @@ async fn query<A: StoredApp>(
     script: Script,
 ) -> Result<SqlResponse, Status> {
     let time_limit = script.time_limit.min(MAX_TIME_LIMIT);
-    let read = handle.read(move |view| {
+    let read = handle.read_as(SQL_CALL_NAME, move |view| {
         let mut result = SqlResult::new(MAX_BODY_BYTES - RESPONSE_OVERHEAD_BYTES);
         match A::Store::query_sql(view, &script.text, &mut result) {
             Ok(()) => SqlResponse::Succeeded(result),
@@ -125,7 +128,9 @@ async fn query<A: StoredApp>(
     // Dropping the read interrupts its query.
     match handle.node().inner().env.timeout(time_limit, read).await {
         Some(response) => Ok(response?),
-        None => Ok(SqlResponse::Failed(format!("it exceeded the time limit of {time_limit:?}"))),
+        None => Ok(SqlResponse::Failed(format!(
+            "it exceeded the time limit of {time_limit:?} (`--time-limit`)"
+        ))),
     }
 }
 

@@ -27,6 +27,7 @@ impl RaftGroupBuilder {
         let location = self.database_location()?;
         let database = StoredDatabase::at(app, location.clone());
         let node = Arc::clone(&database.node);
+        let calls = database.timer.cell();
         let reader = database.reader();
         let store = MonitoredStore {
             maintain: Box::new(database.maintenance()),
@@ -36,6 +37,7 @@ impl RaftGroupBuilder {
 
         let builder = self.on_open(move |opened| {
             let node = node.get_or_init(|| opened.clone());
+            calls.get_or_init(|| Arc::clone(node.inner().calls()));
             monitored.monitor(node, store);
         });
         let builder = builder.on_destroy(move || {

@@ -224,12 +224,31 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     /// Fails if the read has met corruption, even if the application has ignored that. The next
-    /// [`maintain`](Self::maintain) must then report it too, which starts the repair.
+    /// [`maintain`](Self::maintain) must then report it too, which starts the repair. A store may
+    /// also fail here to explain why it has interrupted the read.
     fn end_read(_view: &Self::View) -> io::Result<()>
     where
         Self: Sized,
     {
         Ok(())
+    }
+
+    /// Returns the statement in which the last call of [`record`](Self::record) has spent the most
+    /// time. Called only after a slow call. The text is logged, so it must contain no values.
+    /// Default: `None`.
+    fn slowest_statement(_transaction: &Self::Transaction) -> Option<String>
+    where
+        Self: Sized,
+    {
+        None
+    }
+
+    /// Like [`slowest_statement`](Self::slowest_statement), after the application has read `view`.
+    fn slowest_query(_view: &Self::View) -> Option<String>
+    where
+        Self: Sized,
+    {
+        None
     }
 
     /// Checks what an [`export`](Self::export) does not read, such as indexes. Called in the

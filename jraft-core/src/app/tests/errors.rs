@@ -131,6 +131,9 @@ fn old_leader_rejects_unknown_field() {
         let message = rejection_status(&error).message();
         assert!(message.contains("unknown field `points`"), "{message}");
         assert!(message.contains("upgrade a:1 first"), "{message}");
+        assert!(message.starts_with("the members run different versions"), "{message}");
+        assert_eq!(error.http_status(), 503);
+        assert!(error.public_message().contains("try again"), "{}", error.public_message());
     });
 }
 

@@ -154,14 +154,15 @@ fn validate(
 
     let requirements = match command.requirements {
         Some(requirements) => requirements,
-        None => {
-            (forwarding.app_info.requirements)(&command.envelope[start..]).map_err(|error| {
-                invalid(&format!(
-                    "{error}; if a newer version sent it, upgrade {} first",
-                    node.id()
-                ))
-            })?
-        }
+        // The member that forwards a command has decoded it, so its binary must differ.
+        None => (forwarding.app_info.requirements)(&command.envelope[start..]).map_err(|error| {
+            let id = node.id();
+            let message = format!(
+                "the members run different versions, and {id} cannot decode the command: {error}; \
+                 if a newer version sent it, upgrade {id} first"
+            );
+            Refusal::Final(Status::new(RaftError::EVERSION, message))
+        })?,
     };
 
     node.inner().check_size(command.envelope).map_err(|error| Refusal::Final(error.into()))?;

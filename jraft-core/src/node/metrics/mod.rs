@@ -1,6 +1,7 @@
 //! A node's metrics, which correspond to SOFAJRaft's `NodeMetrics`, and its flight recorder, which
 //! keeps recent protocol events.
 
+pub(crate) mod calls;
 pub(crate) mod leader_change;
 pub(crate) mod load_sample;
 pub(crate) mod load_sampler;

@@ -4,6 +4,7 @@
 //! the node's behaviour.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_consensus::health::FsmMethod;
@@ -11,9 +12,10 @@ use jraft_consensus::log_event::LogEvent;
 use jraft_consensus::reason::Reason;
 use jraft_consensus::{NodeMetrics, NodeReport, ProposalMetrics, Rejection, Role};
 use jraft_spi::LogIndex;
-use jraft_spi::env::MonoTime;
+use jraft_spi::env::{Clock, MonoTime};
 use jraft_spi::metrics::{Counter, Histogram, HistogramSnapshot};
 
+use super::calls::Calls;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
 
@@ -23,6 +25,7 @@ pub(crate) struct NodeCounters {
     pub(in crate::node) iteration: IterationMetrics,
     pub(in crate::node) fsm: FsmMetrics,
     pub(in crate::node) callers: CallerMetrics,
+    pub(in crate::node) calls: Arc<Calls>,
     /// A description of how the members' states differed in the last comparison of their hashes, or
     /// `None` if they did not. State hashes are compared only in groups whose members forward
     /// commands to the leader.
@@ -278,9 +281,10 @@ const fn rejection_label(reason: &Reason) -> &'static str {
 }
 
 impl NodeCounters {
-    pub(in crate::node) fn new(now: MonoTime) -> Self {
+    pub(in crate::node) fn new(clock: &Arc<dyn Clock>, log: &slog::Logger) -> Self {
         Self {
-            started_at: now,
+            started_at: clock.now(),
+            calls: Arc::new(Calls::new(Arc::clone(clock), log.clone())),
             iteration: IterationMetrics::default(),
             fsm: FsmMetrics::default(),
             callers: CallerMetrics::default(),
@@ -296,6 +300,7 @@ impl NodeCounters {
     pub(in crate::node) fn add_to_metrics(&self, metrics: &mut NodeMetrics) {
         let Self { iteration, fsm, callers, .. } = self;
         self.add_proposals(&mut metrics.proposals);
+        metrics.calls = self.calls.snapshot();
         metrics.reads.by_index = callers.read_index_reads.get();
         metrics.reads.by_lease = callers.leased_reads.get();
         metrics.reads.failed = callers.failed_reads.get();
@@ -353,14 +358,20 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::node::metrics::calls::tests::ManualClock;
 
     const fn at_ms(millis: u64) -> MonoTime {
         MonoTime::from_nanos(millis * 1_000_000)
     }
 
+    fn new_counters() -> NodeCounters {
+        let clock: Arc<dyn Clock> = Arc::new(ManualClock::default());
+        NodeCounters::new(&clock, &slog::Logger::root(slog::Discard, slog::o!()))
+    }
+
     #[test]
     fn times_each_stage_once_per_batch() {
-        let metrics = NodeCounters::new(at_ms(0));
+        let metrics = new_counters();
         let mut tracker = ProposalTracker::default();
         tracker.record_appended(
             ProposedBatch {
@@ -406,7 +417,7 @@ mod tests {
 
     #[test]
     fn stalled_state_machine_does_not_grow_batch_queue() {
-        let metrics = NodeCounters::new(at_ms(0));
+        let metrics = new_counters();
         let mut tracker = ProposalTracker::default();
         for index in 1..5000 {
             tracker.record_committed(LogIndex(index), at_ms(index), &metrics);

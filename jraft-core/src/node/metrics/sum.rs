@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 
 use jraft_consensus::NodeMetrics;
+use jraft_spi::metrics::HistogramSnapshot;
 
 /// Adds the counters and histograms of `other` to `total`.
 pub(crate) fn add_counters(total: &mut NodeMetrics, other: &NodeMetrics) {
     add_counts(&mut total.elections.step_downs, &other.elections.step_downs);
     add_counts(&mut total.proposals.rejected, &other.proposals.rejected);
+    merge_histograms(&mut total.calls.commands, &other.calls.commands);
+    merge_histograms(&mut total.calls.reads, &other.calls.reads);
     total.leader_changes += other.leader_changes;
     total.elections.won += other.elections.won;
     total.elections.lost += other.elections.lost;
@@ -32,5 +35,15 @@ pub(crate) fn add_counters(total: &mut NodeMetrics, other: &NodeMetrics) {
 fn add_counts(sums: &mut BTreeMap<String, u64>, counts: &BTreeMap<String, u64>) {
     for (name, count) in counts {
         *sums.entry(name.clone()).or_default() += count;
+    }
+}
+
+/// Keeps every name. A limit would move names to `other` as groups start, and counters would fall.
+fn merge_histograms(
+    sums: &mut BTreeMap<String, HistogramSnapshot>,
+    histograms: &BTreeMap<String, HistogramSnapshot>,
+) {
+    for (name, histogram) in histograms {
+        sums.entry(name.clone()).or_default().merge(histogram);
     }
 }

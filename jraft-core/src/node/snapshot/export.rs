@@ -128,10 +128,9 @@ impl Node {
     /// Describes the call of the application that keeps a capture from running, if any.
     pub(crate) fn why_export_is_blocked(&self) -> Option<String> {
         let (method, elapsed) = self.inner().current_fsm_call()?;
-        let method = method.name();
+        let activity = self.inner().blocker(method).activity();
         let seconds = elapsed.as_secs();
-        (elapsed >= MAX_CAPTURE_WAIT)
-            .then(|| format!("`{method}` has not returned for {seconds} s"))
+        (elapsed >= MAX_CAPTURE_WAIT).then(|| format!("{activity} has not ended for {seconds} s"))
     }
 
     /// Holds commands back for at most `time`, and captures the state that includes all others.

@@ -104,6 +104,10 @@ impl Clock for OsClock {
         time_since(self.start)
     }
 
+    fn coarse_now(&self) -> MonoTime {
+        MonoTime::from_nanos(platform::coarse_time().as_nanos() as u64)
+    }
+
     fn wall(&self) -> SystemTime {
         SystemTime::now()
     }

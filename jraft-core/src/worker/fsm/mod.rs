@@ -36,6 +36,10 @@ use crate::state_machine::{ApplyError, HostedMachine, Position};
 use crate::sync::atomic::Ordering;
 use crate::sync::panic_text;
 
+/// The names of the calls that capture and load a snapshot.
+pub(crate) const SAVE_METHOD: &str = "on_snapshot_save";
+pub(crate) const LOAD_METHOD: &str = "on_snapshot_load";
+
 /// The node as seen by the FSM worker. All methods are called on the worker.
 pub(crate) trait FsmHost: Send + Sync {
     /// Reports that all entries up to `index` are applied.
@@ -322,11 +326,18 @@ impl FsmWorker {
             None => Ok(()),
         };
         let last_index = if result.is_ok() { self.applied } else { LogIndex(u64::MAX) };
-        for callback in self.handle.waiters.take_up_to(last_index) {
+        let callbacks = self.handle.waiters.take_up_to(last_index);
+        if callbacks.is_empty() {
+            return;
+        }
+        // The read of an `App` may run here, and blocks all commands meanwhile.
+        self.host.set_running_fsm_call(Some(FsmMethod::Other("reads")));
+        for callback in callbacks {
             sim_point!("before apply waiter");
             let result = result.clone();
             self.catch_panic(|| callback(result));
         }
+        self.host.set_running_fsm_call(None);
     }
 
     /// Rejects the orphans that can no longer commit. If the worker has stopped applying entries,

@@ -17,6 +17,7 @@ use jraft_spi::{ConfigurationEntry, LogId, RaftError, Status, sim_point};
 
 use super::database::sync_failure;
 use super::{FsmWorker, replaced_by_snapshot_status};
+use super::{LOAD_METHOD, SAVE_METHOD};
 use crate::state_machine::log_file::{LOG_FILE, LogFile};
 use crate::state_machine::{ApplyError, Position, SnapshotReader};
 use crate::sync::panic_text;
@@ -36,7 +37,7 @@ impl FsmWorker {
         assert!(!self.is_database_discarded, "an incomplete database must not be saved");
         let last = self.last_applied();
         sim_point!("before snapshot capture");
-        let result = self.call("on_snapshot_save", |machine| machine.save_snapshot());
+        let result = self.call(SAVE_METHOD, |machine| machine.save_snapshot());
         let result = result.map(|save| save.map(|save| self.after_sync(save)));
 
         let failed = |text| SnapshotEvent::Failed(Status::new(RaftError::ESTATEMACHINE, text));
@@ -120,7 +121,7 @@ impl FsmWorker {
     }
 
     fn replace_state(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        let result = self.call("on_snapshot_load", |machine| {
+        let result = self.call(LOAD_METHOD, |machine| {
             if snapshot.has_file(LOG_FILE) {
                 machine.load_with_log(snapshot, LogFile::open(snapshot)?)
             } else {

@@ -9,6 +9,7 @@ use jraft_spi::storage::is_disk_full;
 use jraft_spi::{ConfigurationEntry, LogIndex, RaftError, Status, sim_point};
 
 use super::FsmWorker;
+use super::SAVE_METHOD;
 use crate::state_machine::can_retry;
 use crate::sync::panic_text;
 use crate::worker::snapshot::export::Capture;
@@ -25,7 +26,7 @@ impl FsmWorker {
             return Err(Status::new(RaftError::EBUSY, "the state machine is catching up"));
         }
         sim_point!("before snapshot capture");
-        let save = self.try_call("on_snapshot_save", |machine| {
+        let save = self.try_call(SAVE_METHOD, |machine| {
             machine.export().ok_or_else(|| "snapshots are not supported".into())
         });
         let save =

@@ -24,6 +24,7 @@ use super::extensions::{self, Extensions};
 use super::functions::{Inputs, mix};
 use super::header_table::{self, Field};
 use super::limits::ValueLimit;
+use super::profile::Profile;
 use super::retained::Retained;
 use super::rules::{Rules, internal};
 use super::schema::Schema;
@@ -61,6 +62,7 @@ pub(super) struct Writer {
     pub(super) retained: RefCell<Retained>,
     pub(super) extensions: Extensions,
     pub(super) value_limit: Arc<ValueLimit>,
+    pub(super) profile: Profile,
     /// The limit that this connection has last committed.
     stored_value_limit: Cell<Option<u32>>,
     changed_rows: Arc<Mutex<ChangedRows>>,
@@ -145,6 +147,7 @@ impl Writer {
         db.progress_handler(DEADLINE_CHECK_INTERVAL, Some(must_interrupt))?;
 
         Ok(Self {
+            profile: Profile::install(&mut db)?,
             stored_value_limit: Cell::new(None),
             value_limit,
             db,
