@@ -26,6 +26,8 @@ mod fault;
 pub mod format;
 pub mod identity;
 #[doc(hidden)]
+pub mod log_limit;
+#[doc(hidden)]
 pub mod message;
 pub mod metrics;
 mod option;

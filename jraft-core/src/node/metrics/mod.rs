@@ -2,6 +2,7 @@
 //! keeps recent protocol events.
 
 mod activity;
+pub(crate) mod calls;
 pub(crate) mod leader_change;
 pub(crate) mod load_sample;
 pub(crate) mod load_sampler;
