@@ -59,7 +59,7 @@ fn quick_start_errors(files: &[Source]) -> Vec<String> {
 }
 
 /// The pages that `jraft-example` compiles as doctests.
-pub(crate) const DOCTESTED_PAGES: [&str; 2] = ["README.md", "docs/develop/programs.md"];
+pub(crate) const DOCTESTED_PAGES: [&str; 2] = ["README.md", "docs/develop/README.md"];
 
 /// Reports Rust samples in the [`DOCTESTED_PAGES`] that the doctests would skip, or that need
 /// hidden lines and therefore do not compile when pasted.
@@ -119,7 +119,7 @@ fn links(text: &str) -> Vec<&str> {
 }
 
 /// Returns the GitHub anchor of a heading, or an empty string for any other line.
-fn anchor(line: &str) -> String {
+pub(super) fn anchor(line: &str) -> String {
     let Some((hashes, heading)) = line.split_once(' ') else { return String::new() };
     if hashes.is_empty() || hashes.contains(|char| char != '#') {
         return String::new();
@@ -231,7 +231,7 @@ fn links_and_paths_in_documents_exist() {
 /// define the function or type that the link names.
 fn stale_code_references(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
-    for page in files.iter().filter(|file| file.path.starts_with("docs/concepts/election")) {
+    for page in files.iter().filter(|file| file.path.starts_with("docs/concepts/")) {
         for (offset, _) in page.text.match_indices("][") {
             let text = page.text[..offset].rsplit('[').next().unwrap_or_default();
             let label = page.text[offset + 2..].split(']').next().unwrap_or_default();
@@ -255,7 +255,7 @@ fn defines(code: &str, name: &str) -> bool {
 }
 
 #[test]
-fn election_page_links_to_existing_code() {
+fn concepts_link_to_existing_code() {
     assert_clean(&stale_code_references(repository()));
     let page = "[`step_down`][role] [`step_up`][role] [the roles][role] [a file][gone]\n\
         [role]: ../../jraft-core/consensus/src/role.rs\n[gone]: nowhere.rs\n";

@@ -5,9 +5,10 @@ use super::documents::{code_blocks, find_file};
 use super::{assert_clean, repository};
 
 /// Each English page and its Chinese translation.
-const PAGES: [(&str, &str); 3] = [
+const PAGES: [(&str, &str); 4] = [
     ("README.md", "docs/README.zh.md"),
     ("docs/concepts/election.md", "docs/concepts/election.zh.md"),
+    ("docs/concepts/handovers.md", "docs/concepts/handovers.zh.md"),
     ("docs/reference/sofajraft.md", "docs/reference/sofajraft.zh.md"),
 ];
 /// The page with the Java/Rust comparison table. Each code cell of the table must appear in the
