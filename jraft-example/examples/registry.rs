@@ -11,7 +11,8 @@
 //!
 //! curl -X PUT 127.0.0.1:9081/services/web/10.0.0.7:80   # valid for 10 s; repeat to renew
 //! curl 127.0.0.1:9082/services/web                      # a revision, and the instances
-//! curl 127.0.0.1:9083/services/web/after/REVISION       # returns when they have changed
+//! REVISION=$(curl -s 127.0.0.1:9082/services/web | sed -n 's/^revision //p')
+//! curl 127.0.0.1:9083/services/web/after/$REVISION      # returns when they have changed
 //! ```
 //!
 //! **Long polls.** A client passes the revision that it knows, so it misses no change between two
