@@ -111,7 +111,7 @@ class Shell:
 
 def matches(comparison, shown, actual):
     if comparison == "excerpt":
-        return shown in actual
+        return shown.rstrip("\n") in actual
     if comparison == "varies":
         return first_word(shown) == first_word(actual)
     return shown == actual

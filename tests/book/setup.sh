@@ -51,6 +51,25 @@ corrupt_all_logs() {
   for n in 1 2 3; do start member-v2 $n; done
 }
 
+# check_note NUMBER: waits until all is healthy, and reads the note from that process.
+check_note() {
+  jraft-admin status --wait 600
+  [ "$(curl -sS "localhost:900$1/ann")" = "buy tea" ]
+}
+
+is_unhealthy() {
+  ! jraft-admin status
+}
+
+# Kills the leader, which must be member 1 or 2, and waits until the other of these two leads.
+check_failover_avoids_member_3() {
+  local leader
+  leader=$(jraft-admin -g notes leader)
+  [[ $leader == 127.0.0.1:808[12] ]]
+  stop "${leader: -1}" KILL
+  until jraft-admin -g notes leader | grep -x '127.0.0.1:808[12]'; do sleep 0.5; done
+}
+
 # wait_for_status PATTERN
 wait_for_status() {
   until jraft-admin status 2>&1 | grep -E "$1"; do sleep 0.5; done
