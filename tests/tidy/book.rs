@@ -63,7 +63,9 @@ fn missing_pages(files: &[Source]) -> Vec<String> {
     let is_separator = |char: char| !char.is_ascii_alphanumeric() && !"/._-#{}".contains(char);
     let mut findings = Vec::new();
     for file in files.iter().filter(|file| !file.path.starts_with("tests/tidy/")) {
-        for word in file.text.split(is_separator) {
+        // In a string literal, the `n` of an escaped line break is not a part of the next word.
+        let text = file.text.replace("\\n", " ");
+        for word in text.split(is_separator) {
             let name = word.trim_end_matches(['.', '}']);
             let (path, heading) = name.split_once('#').unwrap_or((name, ""));
             let is_pattern = path.starts_with(".md") || path.contains('{');
@@ -92,7 +94,7 @@ fn every_named_page_and_heading_exists() {
         (1, "// See docs/README.md#the-api-reference and docs/README.md#nothing."),
         (2, "// `reference/faq.md`, `faq.md`, `aq.md` and `faq.md#nothing`"),
         (1, "{@code docs/nothing.md}"),
-        (0, r#"("*.md", "docs/{page}.md", "../README.md")"#),
+        (0, r#"("*.md", "docs/{page}.md", "../README.md", "\ndocs/README.md")"#),
     ] {
         assert_finds(count, "a.rs", text, missing_pages);
     }
