@@ -61,13 +61,17 @@ is_unhealthy() {
   ! jraft-admin status
 }
 
-# Kills the leader, which must be member 1 or 2, and waits until the other of these two leads.
-check_failover_avoids_member_3() {
-  local leader
-  leader=$(jraft-admin -g notes leader)
-  [[ $leader == 127.0.0.1:808[12] ]]
-  stop "${leader: -1}" KILL
+# Shuts the leader down, and later kills its successor. Each time, member 1 or 2 must take over.
+check_member_3_does_not_lead() {
+  local leader signal
   until jraft-admin -g notes leader | grep -x '127.0.0.1:808[12]'; do sleep 0.5; done
+  for signal in TERM KILL; do
+    jraft-admin status --wait 60
+    leader=$(jraft-admin -g notes leader)
+    stop "${leader: -1}" $signal
+    jraft-admin -g notes leader | grep -x '127.0.0.1:808[12]'
+    start member-v2 "${leader: -1}"
+  done
 }
 
 # wait_for_status PATTERN
