@@ -51,6 +51,29 @@ corrupt_all_logs() {
   for n in 1 2 3; do start member-v2 $n; done
 }
 
+# check_note NUMBER: waits until all is healthy, and reads the note from that process.
+check_note() {
+  jraft-admin status --wait 600
+  [ "$(curl -sS "localhost:900$1/ann")" = "buy tea" ]
+}
+
+is_unhealthy() {
+  ! jraft-admin status
+}
+
+# Shuts the leader down, and later kills its successor. Each time, member 1 or 2 must take over.
+check_member_3_does_not_lead() {
+  local leader signal
+  until jraft-admin -g notes leader | grep -x '127.0.0.1:808[12]'; do sleep 0.5; done
+  for signal in TERM KILL; do
+    jraft-admin status --wait 60
+    leader=$(jraft-admin -g notes leader)
+    stop "${leader: -1}" $signal
+    jraft-admin -g notes leader | grep -x '127.0.0.1:808[12]'
+    start member-v2 "${leader: -1}"
+  done
+}
+
 # wait_for_status PATTERN
 wait_for_status() {
   until jraft-admin status 2>&1 | grep -E "$1"; do sleep 0.5; done
