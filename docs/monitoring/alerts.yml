@@ -284,7 +284,7 @@ groups:
     labels: {severity: ticket}
     annotations:
       summary: "The state machine of {{ $labels.node }} lags the commit index by {{ $value | humanize }} entries."
-      description: "It is too slow for the load, or a command has halted it. See docs/tasks/halted-state-machines.md."
+      description: "It is too slow for the load, or a command has halted it. See docs/tasks/halts.md#halted-state-machines."
 
   - alert: JraftMemberNotReady
     expr: (jraft_ready == 0 and jraft_voters > 0 unless jraft_is_removed == 1) and on (job, group, history) max by (job, group, history) (jraft_ready) == 1
@@ -300,7 +300,7 @@ groups:
     labels: {severity: ticket}
     annotations:
       summary: "The wall clock of {{ $labels.node }} differs from the time of group {{ or $labels.group `*` }} by {{ $value | humanizeDuration }}."
-      description: "Locks still last as long as requested. See docs/tasks/wrong-clocks.md before you restart several members at once."
+      description: "Locks still last as long as requested. See docs/tasks/halts.md#wrong-clocks before you restart several members at once."
 
   - alert: JraftProposalsRejected
     expr: sum by (job, instance, group, node) (rate(jraft_proposals_rejected_total{reason=~"busy|expired|log_full"}[5m])) > 0

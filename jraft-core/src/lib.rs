@@ -247,12 +247,12 @@ pub mod status {
     pub use crate::node::StatusWatch;
     pub use crate::service::MetricsLevel;
     #[doc(inline)]
-    pub use jraft_consensus::{CallKind, CallMetrics, SlowCall};
-    #[doc(inline)]
     pub use jraft_consensus::{
         Activity, Check, ElectionMetrics, LogMetrics, NodeMetrics, NodeReport, PeerReport,
         ProposalMetrics, ReadMetrics, ReplicationState, TransferKind, TransferReport,
     };
+    #[doc(inline)]
+    pub use jraft_consensus::{CallKind, CallMetrics, SlowCall};
     #[doc(inline)]
     pub use jraft_consensus::{Halted, LeaderChange, NodeStatus, Role, SnapshotProgress};
     #[doc(inline)]

@@ -120,7 +120,7 @@ fn moved_member_without_quorum_says_what_to_do() {
             member.shutdown().await.unwrap();
         }
         let moved = start("d:1", &disks[2]).await;
-        wait_for_problem(&moved, "docs/tasks/group/addresses.md").await;
+        wait_for_problem(&moved, "docs/tasks/members.md#changing-addresses").await;
         let _returned = start("b:1", &disks[1]).await;
         assert_eq!(read(&moved).await, 100);
         assert_eq!(moved.node().members().to_string(), "a:1,b:1,d:1");
@@ -227,7 +227,11 @@ fn second_group_of_wiped_founder_stops_serving() {
         wait_until(|| !founder.node().report().is_ready()).await;
         for _ in 0..5 {
             let error = founder.handle().propose(1).await.unwrap_err();
-            assert!(error.is_rejected() && error.to_string().contains("split-brain.md"), "{error}");
+            assert!(
+                error.is_rejected()
+                    && error.to_string().contains("tasks/divergence.md#split-brain"),
+                "{error}"
+            );
         }
     });
 }

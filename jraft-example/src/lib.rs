@@ -36,5 +36,5 @@ pub struct Readme;
 
 /// Compiles the complete programs of the book as doctests.
 #[cfg(all(doctest, feature = "sqlite"))]
-#[doc = include_str!("../../docs/develop/programs.md")]
+#[doc = include_str!("../../docs/develop/README.md")]
 pub struct Programs;

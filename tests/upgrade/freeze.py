@@ -137,7 +137,10 @@ def book(commit: Commit) -> dict[str, str]:
         "book/src/lib.rs": links_to_all_names(commit),
         "book/tests/api.rs": api_examples(commit),
     }
-    for number, (_, code) in enumerate(commit.rust_blocks("docs/develop/programs.md"), 1):
+    # In older commits, the complete programs have a page of their own.
+    pages = run("git", "-C", ROOT, "ls-tree", commit.name, "docs/develop/").stdout
+    page = "programs" if "/programs." in pages else "README"
+    for number, (_, code) in enumerate(commit.rust_blocks(f"docs/develop/{page}.md"), 1):
         files[f"book/src/bin/program{number}.rs"] = code
     for path in commit.rust_files("jraft-example/examples"):
         # The example `otel` needs a large number of other crates.

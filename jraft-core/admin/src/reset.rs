@@ -249,7 +249,7 @@ fn plan_force<'a>(group: &Group, voters: Vec<PeerId>, nodes: Vec<&'a PeerId>) ->
     if let Some(peer) = nodes.iter().find(|peer| group.nodes[**peer].lost_database) {
         let message = format!(
             "the database of {peer} is lost or stale: stop that member, and omit it. See \
-             docs/tasks/group/lost-database.md"
+             docs/tasks/disk.md#lost-and-swapped-databases"
         );
         return Plan::Fail(rejection(RaftError::EINVAL, message));
     }
@@ -257,7 +257,7 @@ fn plan_force<'a>(group: &Group, voters: Vec<PeerId>, nodes: Vec<&'a PeerId>) ->
         let message = format!(
             "the database of {peer} has acknowledged writes that no surviving log has. To keep \
              them, stop the members, run `backup DIR --from DATA_DIR` there, and restore that \
-             backup. See docs/tasks/group/corrupt-files.md"
+             backup. See docs/tasks/corruption.md"
         );
         return Plan::Fail(rejection(RaftError::EINVAL, message));
     }

@@ -108,7 +108,7 @@ pub enum LogEvent {
     /// This node rejected a request from a node with an incompatible log history.
     #[error(
         "history ID mismatch: rejected a request, because this node {1}. Keep both data \
-         directories until you have chosen one, and see docs/tasks/group/split-brain.md"
+         directories until you have chosen one, and see docs/tasks/divergence.md#split-brain"
     )]
     HistoryIdMismatch(PeerId, HistoryMismatch),
     #[error("voter caught up after data loss, readmitting it to the quorum")]
@@ -132,7 +132,7 @@ pub enum LogEvent {
     /// This node's data directory belongs to another member.
     #[error(
         "data directory belongs to {0}. That is expected once after an address change; see \
-         docs/tasks/group/addresses.md. If two nodes' directories were swapped by \
+         docs/tasks/members.md#changing-addresses. If two nodes' directories were swapped by \
          mistake, swap them back"
     )]
     ForeignDirectory(PeerId),
@@ -167,7 +167,7 @@ pub enum LogEvent {
     /// The state machine halted.
     #[error(
         "{}. Restart it with a fixed binary. Until then, this member still votes and stores \
-         entries, but serves no reads. See docs/tasks/halted-state-machines.md",
+         entries, but serves no reads. See docs/tasks/halts.md#halted-state-machines",
         .0.reason.message()
     )]
     Halted(Halted),
@@ -179,7 +179,7 @@ pub enum LogEvent {
     HaltedUntilRepair(Halted),
     #[error("the database is corrupt: {0}. {CORRUPTION_ADVICE}")]
     DatabaseCorrupt(String),
-    #[error("{0} {1}. See docs/tasks/state-divergence.md")]
+    #[error("{0} {1}. See docs/tasks/divergence.md#state-divergence")]
     LogHashMismatch(PeerId, HashMismatch),
     #[error("node failed and stopped participating")]
     NodeFailed(Status),
@@ -348,7 +348,7 @@ impl LogEvent {
 
 const STALE_COPY_ADVICE: &str = ". A deposed leader rarely leaves this many uncommitted entries. \
     They may have been committed, and other members may be running on stale copies of their data \
-    directories. See docs/tasks/group/log-divergence.md";
+    directories. See docs/tasks/divergence.md#split-brain";
 
 /// Returns whether more entries are truncated than a deposed leader normally leaves uncommitted.
 const fn is_large_truncation(first: &LogId, last: &LogId) -> bool {

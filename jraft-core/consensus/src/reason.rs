@@ -144,7 +144,7 @@ pub enum Reason {
     ResetPeers,
     #[error(
         "the member {0} of another group with this name counts this node as a voter. This node has \
-         probably lost its data, and created a second group. See docs/tasks/group/split-brain.md"
+         probably lost its data, and created a second group. See docs/tasks/divergence.md#split-brain"
     )]
     VoterOfOtherGroup(PeerId),
 
@@ -160,7 +160,7 @@ pub enum Reason {
     AddressInUse(PeerId, PeerId),
     #[error(
         "the leader {0} was started without seeds, so only an operator can change the members. See \
-         docs/tasks/group/replace-member.md"
+         docs/tasks/members.md#replacing-a-member"
     )]
     LeaderWithoutSeeds(PeerId),
     #[error(
@@ -224,7 +224,7 @@ pub enum Reason {
     RenewingIncarnation,
     #[error(
         "{0}. This member does not campaign or serve reads until a leader has repaired it. See \
-         docs/tasks/group/lost-database.md"
+         docs/tasks/disk.md#lost-and-swapped-databases"
     )]
     DatabaseLost(String),
     #[error("the database is ahead of the applied index, because the node has just started")]
@@ -417,7 +417,7 @@ fn describe_divergence(divergence: &LogDivergence) -> String {
          different one. Keep the data directories of all members, because each side may have \
          data that the other lacks. This node stays inactive until you choose a side. If \
          you discard its data for this group, the leader restores it. For the procedure, \
-         see docs/tasks/group/log-divergence.md. Likely causes: members were \
+         see docs/tasks/divergence.md#split-brain. Likely causes: members were \
          started with different initial configurations, or a stale copy of a directory was \
          restored"
     )

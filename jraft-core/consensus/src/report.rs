@@ -162,7 +162,7 @@ impl NodeReport {
         (difference_ms > MAX_DIFFERENCE_MS).then(|| {
             format!(
                 "wall clock is {} s {direction} the group time; see \
-                 docs/tasks/wrong-clocks.md",
+                 docs/tasks/halts.md#wrong-clocks",
                 difference_ms.saturating_add(500) / 1000
             )
         })

@@ -368,7 +368,7 @@ fn stuck_apply_shows_in_status() {
     let service = start::<Notes<Sqlite>>(cluster.builder(0));
     let lock = cluster.data_dir(0).with_extension("lock");
     let proposal = service.handle().propose(Command::Block(lock.clone()));
-    wait_until(|| has_fault(service.node(), ProblemKind::AppFailure, "commands wait for"));
+    wait_until(|| has_fault(service.node(), ProblemKind::AppFailure, "in the command `Block`"));
     std::fs::remove_file(lock).unwrap();
     block_on(proposal).unwrap();
     assert_eq!(service.node().report().faults, []);

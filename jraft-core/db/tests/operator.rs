@@ -371,7 +371,7 @@ fn group_serves_with_stale_index_and_rebuilds_it() {
     wait_until(|| group.has_equal_hashes() && group.health().problems.is_empty());
 }
 
-/// Follows `docs/tasks/state-divergence.md`.
+/// Follows `docs/tasks/divergence.md#state-divergence`.
 #[test]
 fn status_names_leader_that_differs_and_its_followers_are_repaired() {
     let mut group = Group::new();

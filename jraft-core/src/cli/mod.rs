@@ -16,7 +16,7 @@
 //! # }
 //! ```
 //!
-//! `docs/tasks/deploy.md` leads from such a program to three secured machines.
+//! `docs/tasks/create.md#on-three-machines` leads from such a program to three secured machines.
 
 mod member;
 pub(crate) mod process;

@@ -5,7 +5,6 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use jraft_consensus::NodeReport;
-use jraft_consensus::health::{FsmMethod, LONG_CALL_THRESHOLD};
 use jraft_spi::env::{Env, MonoTime};
 use jraft_spi::{Fault, ProblemKind};
 
@@ -113,17 +112,10 @@ impl AppStatus {
         self.overloaded_at.lock().is_some_and(|at| now.since(at) < OVERLOAD_REPORT_TIME)
     }
 
-    /// `running_call` is the method that the FSM worker is in, and its duration so far.
-    pub(super) fn add_to_report(
-        &self,
-        report: &mut NodeReport,
-        running_call: Option<(FsmMethod, Duration)>,
-        now: MonoTime,
-    ) {
+    pub(super) fn add_to_report(&self, report: &mut NodeReport, now: MonoTime) {
         report.active_app_version = self.active_version();
         report.active_protocol_version = self.protocol_version();
         report.has_version_limit = self.has_version_limit.load(Ordering::Relaxed);
-        report.is_migrating = matches!(running_call, Some((FsmMethod::Migrate, _)));
         report.database_engine = self.database_engine.get().cloned();
         for (part, failure) in &*self.failures.lock() {
             let mut fault = Fault::new(part.problem_kind(), failure);
@@ -134,18 +126,6 @@ impl AppStatus {
             report.faults.push(Fault::new(ProblemKind::Database, problem));
         }
 
-        // Commands that wait for their round are not in the log, so no member appears to lag.
-        if let Some((
-            method @ (FsmMethod::BeginRound | FsmMethod::Evaluate | FsmMethod::Migrate),
-            elapsed,
-        )) = running_call
-            && elapsed >= LONG_CALL_THRESHOLD
-        {
-            let method = method.name();
-            let seconds = elapsed.as_secs();
-            let detail = format!("commands wait for `{method}`, which has run for {seconds} s");
-            report.faults.push(Fault::blocking(ProblemKind::AppFailure, detail));
-        }
         if self.is_overloaded(now) {
             report.faults.push(Fault::new(ProblemKind::Overloaded, OVERLOAD));
         }

@@ -15,7 +15,7 @@ use super::process::ProcessReport;
 /// only the leader and, on the leader, the configuration.
 pub(crate) const SOFAJRAFT: &str = "SOFAJRaft";
 
-pub(crate) const SPLIT_BRAIN_ADVICE: &str = "see docs/tasks/group/split-brain.md";
+pub(crate) const SPLIT_BRAIN_ADVICE: &str = "see docs/tasks/divergence.md#split-brain";
 
 /// The nodes of all groups on some processes, or of a selected one.
 #[derive(Clone, Debug, Default)]

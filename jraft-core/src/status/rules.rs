@@ -63,13 +63,17 @@ impl<'a> Subject<'a> {
             return Some(unavailable(ProblemKind::NoLeader).details(self.reasons_for_no_leader()));
         }
 
-        let shortage = view.faults_of(ProblemKind::LowOnSpace).find(|fault| fault.blocks_commands);
+        // A failure of the application is a problem of its own.
+        let obstacle = view.faults.iter().find(|fault| {
+            fault.blocks_commands
+                && !matches!(fault.kind, ProblemKind::MigrationFailed | ProblemKind::AppFailure)
+        });
         let reason = if !view.status.is_leader() {
             view.failed_checks.get(&Check::Leader)?.clone()
         } else if let Some(failure) = view.failed_checks.get(&Check::Leader) {
             format!("{}: {failure}", view.status.id)
-        } else if let Some(shortage) = shortage {
-            shortage.detail.clone()
+        } else if let Some(obstacle) = obstacle {
+            obstacle.detail.clone()
         } else if view.status.is_quorum(|voter| self.accepts_entries(voter)) {
             let failure =
                 [Check::Disk, Check::Log].iter().find_map(|check| view.failed_checks.get(check))?;
@@ -263,7 +267,7 @@ impl<'a> Subject<'a> {
                     if problem.kind == ProblemKind::NotReady =>
                 {
                     problem.kind = fault.kind;
-                    problem.details.insert(0, fault.detail.clone());
+                    problem.details = vec![fault.detail.clone()];
                 }
                 ProblemKind::NoData => problem.details.push(fault.detail.clone()),
                 // Without a leader, this explains the outage instead.

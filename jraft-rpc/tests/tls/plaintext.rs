@@ -1,5 +1,7 @@
 //! Connections on which only one side uses TLS.
 
+use jraft_rpc::{Accept, Stream};
+
 use super::*;
 use jraft_rpc::PlaintextPolicy;
 

@@ -1,4 +1,4 @@
-//! The samples of `docs/develop/async-code.md`.
+//! The samples of `docs/develop/threads.md#async-code`.
 
 mod database {
 

@@ -1,4 +1,4 @@
-//! The samples of `docs/develop/database.md`.
+//! The samples of `StoredApp` in `docs/develop/database.md` and `docs/develop/upgrades.md`.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The samples of `docs/develop/determinism.md`.
+//! The samples of `docs/develop/in-memory.md#determinism`.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The samples of `docs/develop/effects.md`.
+//! The samples of `docs/develop/commands.md#side-effects`.
 
 use super::*;
 

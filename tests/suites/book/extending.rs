@@ -1,4 +1,4 @@
-//! The samples of `docs/develop/extending.md`.
+//! The samples of the extensions in `docs/develop/threads.md`.
 
 use super::*;
 

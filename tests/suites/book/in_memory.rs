@@ -1,7 +1,7 @@
 //! The samples of `docs/develop/in-memory.md`.
 
 use axum::{Router, extract::State, http::StatusCode, routing::get};
-use jraft_core::{App, AppHandle, Error, RaftGroupService};
+use jraft_core::{App, AppHandle, RaftGroupService, http_error};
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -19,17 +19,8 @@ impl App for Counter {
 
 type HttpResult = Result<String, (StatusCode, String)>;
 
-fn to_http_error(error: impl Into<Error>) -> (StatusCode, String) {
-    let error = error.into();
-    eprintln!("{error}"); // the details are for the operator
-    (
-        StatusCode::from_u16(error.http_status()).expect("the status code must be valid"),
-        format!("{}\n", error.public_message()),
-    )
-}
-
 async fn total(counter: State<AppHandle<Counter>>) -> HttpResult {
-    let total = counter.read(|counter| counter.0).await.map_err(to_http_error)?;
+    let total = counter.read(|counter| counter.0).await.map_err(http_error)?;
     Ok(format!("{total}\n"))
 }
 
@@ -38,7 +29,7 @@ async fn add(counter: State<AppHandle<Counter>>, body: String) -> HttpResult {
         .trim()
         .parse()
         .map_err(|_| (StatusCode::BAD_REQUEST, "the body must be an integer\n".into()))?;
-    let total = counter.propose(number).await.map_err(to_http_error)?;
+    let total = counter.propose(number).await.map_err(http_error)?;
     Ok(format!("{total}\n"))
 }
 

@@ -1,4 +1,4 @@
-//! The samples of `docs/develop/members.md`.
+//! The samples of `docs/develop/operating.md#changing-members-from-code`.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The samples of `docs/develop/snapshots.md`.
+//! The samples of `docs/develop/in-memory.md#snapshots`.
 
 use jraft_core::{
     ApplyError, Entries, StateMachine,

@@ -33,7 +33,8 @@ impl Admin {
     /// `mapping` has the old and the new address of every machine, including those that keep their
     /// address. Apply it to all data directories, and then start the machines. The cluster serves
     /// again once all of them run, with every acknowledged write. Until then, the call can be
-    /// repeated, also with a corrected mapping. See `docs/tasks/cluster/addresses.md`.
+    /// repeated, also with a corrected mapping. See
+    /// `docs/tasks/members.md#the-addresses-of-a-cluster`.
     ///
     /// # Errors
     /// - [`Error::InvalidInput`] if the mapping lacks a machine or has an old or a new address

@@ -260,7 +260,7 @@ fn check_no_newer_database(survey: &Survey) -> Result<()> {
                 InvalidInput,
                 "the database of {group} on {} has acknowledged writes that no surviving log has. \
                  To keep them, stop the machines, run `backup DIR` with `--from DATA_DIR` for each, \
-                 and restore that backup. See docs/tasks/cluster/lost-machines.md",
+                 and restore that backup. See docs/tasks/lost-majority.md#in-a-cluster",
                 machine_of(replica)
             );
         }

@@ -414,10 +414,10 @@ pub(crate) const fn rejection_suffix(reason: Option<VoteRejection>) -> &'static 
 }
 
 const SWAP_ADVICE: &str = ". If the members have new addresses, see \
-    docs/tasks/group/addresses.md. Otherwise stop the nodes and give each one its own data \
+    docs/tasks/members.md#changing-addresses. Otherwise stop the nodes and give each one its own data \
     directory";
 const REMOVED_ADVICE: &str = ". This node was probably removed from the group. To add it again, discard its data for this group \
- (see docs/tasks/group/discard-data.md), start it without initial members, and \
+ (see docs/tasks/disk.md#discarding-a-members-data), start it without initial members, and \
  run `jraft-admin .. add`";
 const FORCED_CONF_ADVICE: &str = ". A forced configuration elects its first leader only when all of its members are up. If \
  one is permanently lost, run `jraft-admin .. reset-peers` without it";
@@ -425,15 +425,15 @@ const STALE_LOG_ADVICE: &str = ". A forced configuration elects the member with 
  not become leader soon, run `jraft-admin .. reset-peers` on it, listing all running members";
 const REJECTED_LEADER_ADVICE: &str = ". To join that leader's group, stop this node, discard its data for this group, and start it \
  without a backup. Keep a copy, which may hold writes that the group lacks; see \
- docs/tasks/group/split-brain.md";
+ docs/tasks/divergence.md#split-brain";
 const OTHER_BACKUP_ADVICE: &str = ". All members must start from the same history, so choose the data to keep; `jraft-admin .. \
  status` shows each member's last entry. Stop each member that has other data, discard its data \
- for this group (see docs/tasks/group/discard-data.md), and start it without a \
+ for this group (see docs/tasks/disk.md#discarding-a-members-data), and start it without a \
  backup, or with the chosen one";
 const HISTORY_ID_ADVICE: &str = ". If this member has newer data than the others, and `jraft-admin .. status` reports no split \
  brain, run `jraft-admin .. reset-peers`, listing all running members. Otherwise see \
- docs/tasks/group/split-brain.md";
-const DATABASE_ADVICE: &str = ". See docs/tasks/group/lost-database.md";
+ docs/tasks/divergence.md#split-brain";
+const DATABASE_ADVICE: &str = ". See docs/tasks/disk.md#lost-and-swapped-databases";
 const DATA_LOSS_ADVICE: &str = ". Start all members that still have their data, each with the directory that it had when the \
  group was last healthy. If the quorum is permanently lost, run `jraft-admin .. reset-peers`, \
  listing all running members";

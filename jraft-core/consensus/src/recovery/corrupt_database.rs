@@ -139,4 +139,4 @@ impl Leadership {
 }
 
 pub(crate) const CORRUPTION_ADVICE: &str = "Calls that need a bad page fail, until an intact member \
-    has repaired this one. If there is none, restore a backup: see docs/tasks/group/corrupt-files.md";
+    has repaired this one. If there is none, restore a backup: see docs/tasks/corruption.md";

@@ -86,7 +86,7 @@ fn second_group_stops_while_first_counts_its_founder_as_voter() {
     assert_eq!(group.time_out_founder(9000), Role::Follower);
     assert!(!group.state(0).is_healthy(group.now));
     let diagnosis = group.state(0).no_leader_diagnosis().unwrap().message();
-    assert!(diagnosis.contains("split-brain.md"), "{diagnosis}");
+    assert!(diagnosis.contains("tasks/divergence.md#split-brain"), "{diagnosis}");
     assert_eq!(group.time_out_founder(1000), Role::Leader);
 }
 

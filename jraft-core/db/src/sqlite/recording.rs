@@ -317,7 +317,7 @@ fn diverged(sql: &str, result: &str) -> io::Error {
     io::Error::other(Divergence(format!(
         "the statement `{sql:.300}` has another result than on the leader ({result}); the data, \
          an SQL function or the version of SQLite differs. If the other followers have halted \
-         too, the leader is the one that differs. See docs/tasks/state-divergence.md"
+         too, the leader is the one that differs. See docs/tasks/divergence.md#state-divergence"
     )))
 }
 

@@ -448,8 +448,9 @@ impl AppChecker {
         key: StepKey,
     ) -> Result<(), String> {
         let expected = self.reference.lock().states[&key];
-        // Guarantee: a state with a `HashSet` "has no deterministic encoding" (`determinism.md`).
-        // Sets are encoded as lists, so the order of all lists in such a state is ignored.
+        // Guarantee: a state with a `HashSet` "has no deterministic encoding"
+        // (`develop/in-memory.md#determinism`). Sets are encoded as lists, so the order of all
+        // lists in such a state is ignored.
         let is_same = expected.exact == state.exact
             || expected.without_order == state.without_order && app.has_hash_sets();
         if is_same {

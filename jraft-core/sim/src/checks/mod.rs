@@ -4,7 +4,8 @@
 //! The checks inspect a node after each poll of one of its tasks and whenever it sends a message.
 //!
 //! Where a fault makes a check allow what it otherwise forbids, a comment with "Guarantee:" quotes
-//! the statement of `docs/concepts/guarantees.md` that permits this, or of the page that it names.
+//! the statement of the book that permits this. It is in `docs/concepts/guarantees.md`, at the foot
+//! of the page about its topic, or on the page that the comment names.
 
 pub mod acceptance;
 pub mod append_only;

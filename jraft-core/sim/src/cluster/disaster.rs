@@ -127,7 +127,7 @@ impl<S: Sharded> World<S> {
             }
             for group in groups.into_iter().filter(|group| group.replicas.is_empty()) {
                 // Guarantee: if shards have no copy, "`recreate` starts them empty"
-                // (`lost-machines.md`).
+                // (`tasks/lost-majority.md#in-a-cluster`).
                 world.observer.allow_bootstrap(group.name);
             }
             world.note(format_args!("fill the missing shards from {backup:?}"));
@@ -148,7 +148,7 @@ impl<S: Sharded> World<S> {
             self.start(*node);
         }
         // Guarantee: a lost machine exits only "once it reaches any current machine"
-        // (`lost-machines.md`).
+        // (`tasks/lost-majority.md#in-a-cluster`).
         self.sleep_ms(0, if is_cut { 10_000 } else { 0 })?;
         self.set_partition(lost, /* is_cut */ false);
         for node in lost.iter().copied() {

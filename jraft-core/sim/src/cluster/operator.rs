@@ -214,7 +214,7 @@ impl<S: Sharded> World<S> {
             let result = self.block_on(async move { shard.new_request_id().await })?;
             let time = self.now() - start;
             // Guarantee: "A shard without a quorum rejects calls, at once after the first 10 s"
-            // (`lost-machines.md`).
+            // (`tasks/lost-majority.md#in-a-cluster`).
             let is_expected = if has_quorum {
                 result.is_ok()
             } else {

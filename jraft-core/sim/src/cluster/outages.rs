@@ -10,7 +10,7 @@ use jraft_core::status::NodeStatus;
 use jraft_core::{GroupId, LogIndex};
 
 /// How long before the request for a status an outage must have begun.
-/// Guarantee: "A new fault can take three election timeouts to show" (`health.md`).
+/// Guarantee: "A new fault can take three election timeouts to show" (`tasks/monitoring.md`).
 const DETECTION_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Default)]

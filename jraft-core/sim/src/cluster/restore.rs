@@ -27,8 +27,9 @@ impl<S: Sharded> World<S> {
             let node = self.rng.choose(&self.members);
             self.delay_backups_on(node);
         }
-        // Guarantee: a restore loses only the "writes after that backup" (`cluster/restore.md`), so
-        // it must also keep what has been committed under the faults.
+        // Guarantee: a restore loses only the "writes after that backup"
+        // (`tasks/backup.md#restoring-a-cluster`), so it must also keep what has been committed
+        // under the faults.
         let runtimes = self.members.iter().flat_map(|node| &self.machines[*node].runtime);
         for replica in runtimes.flat_map(Runtime::nodes) {
             let status = replica.status();

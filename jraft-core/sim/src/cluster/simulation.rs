@@ -69,7 +69,8 @@ impl<S: Sharded> ClusterSim<S> {
     {
         let check = move |cluster, losses: Vec<Loss>| {
             // Guarantee: after a recovery, each shard "continues from its newest surviving copy"
-            // (`lost-machines.md`), so the shards may be inconsistent with each other.
+            // (`tasks/lost-majority.md#in-a-cluster`), so the shards may be inconsistent with each
+            // other.
             if losses.iter().all(|loss| loss.is_consistent) {
                 check(cluster).boxed()
             } else {

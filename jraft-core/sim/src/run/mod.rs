@@ -283,8 +283,8 @@ fn recovery_phase(world: &Arc<World>) {
 /// Waits while a member whose disk has failed rejects entries until it has saved a snapshot. A save
 /// that failed just before the faults ended may not have been retried yet.
 ///
-/// Guarantee: "A full disk accepts writes again once entries are compacted". `limits.md` has the
-/// delay.
+/// Guarantee: "A full disk accepts writes again once entries are compacted". `tasks/disk.md` has
+/// the delay.
 fn await_retry_of_failed_saves(world: &Arc<World>) {
     let had_disk_fault = |node: &usize| world.nodes[*node].armed_faults.lock().may_fail_to_start();
     let all_accept_entries = |world: &Arc<World>| {

@@ -291,7 +291,7 @@ impl fmt::Display for HashCheck {
 
 const DIVERGENCE_HINT: &str = ". Check that all members run the same binary and started from the \
     same state and migrations, and that SQL functions and the `apply` of an `App` do not depend \
-    on clocks, random numbers or `HashMap` order. See docs/tasks/state-divergence.md";
+    on clocks, random numbers or `HashMap` order. See docs/tasks/divergence.md#state-divergence";
 
 /// Formats peers as `a, b and c`.
 fn format_peers(peers: &[&PeerId]) -> String {

@@ -2,11 +2,13 @@
 
 use jraft_consensus::event::Event;
 use jraft_consensus::health::report::{in_millis, new_report};
-use jraft_consensus::{NodeMetrics, NodeReport};
-use jraft_spi::LogIndex;
+use jraft_consensus::health::{Blocker, FsmMethod, LONG_CALL_THRESHOLD, SLOW_CALL_THRESHOLD};
+use jraft_consensus::{Check, NodeMetrics, NodeReport};
+use jraft_spi::{Fault, LogIndex, ProblemKind};
 
 use super::handle::Node;
 use crate::node::node_impl::NodeImpl;
+use crate::status::format::format_duration;
 
 impl NodeImpl {
     /// Records the result of comparing the members' state machine hashes. If they differ,
@@ -17,6 +19,35 @@ impl NodeImpl {
             self.inbox.send(Event::StateDiverged(index));
         }
         self.metrics.set_state_divergence(difference.map(|(_, text)| text));
+    }
+
+    /// Adds what a call of the state machine that does not return means for the node.
+    fn add_running_call(&self, report: &mut NodeReport) {
+        let Some((method, elapsed)) = self.current_fsm_call() else { return };
+        report.is_migrating = method == FsmMethod::Migrate;
+        if elapsed < SLOW_CALL_THRESHOLD {
+            return;
+        }
+        let blocker = self.blocker(method);
+        let reason = format!("blocked for {} in {}", format_duration(elapsed), blocker.activity());
+        if let Some(lag) = report.failed_checks.get_mut(&Check::Log) {
+            *lag = format!("{lag}: {reason}");
+        }
+
+        // Commands that wait for their round are not in the log, so no member appears to lag.
+        let is_in_round =
+            matches!(method, FsmMethod::BeginRound | FsmMethod::Evaluate | FsmMethod::Migrate);
+        let blocks_commands = is_in_round && elapsed >= LONG_CALL_THRESHOLD;
+        let kind = match blocker {
+            Blocker::FullDisk => ProblemKind::DiskUnwritable,
+            Blocker::BusyDatabase => ProblemKind::Blocked,
+            _ if !blocks_commands => return,
+            Blocker::SlowDisk | Blocker::Writes => ProblemKind::Blocked,
+            _ => ProblemKind::AppFailure,
+        };
+        let mut fault = Fault::new(kind, reason);
+        fault.blocks_commands = blocks_commands;
+        report.faults.push(fault);
     }
 }
 
@@ -35,8 +66,9 @@ impl Node {
         report.activity = node.activity();
         report.transfers = node.storage.transfers.report(now);
         if let Some(app_status) = node.app_status.get() {
-            app_status.add_to_report(&mut report, node.current_fsm_call(), now);
+            app_status.add_to_report(&mut report, now);
         }
+        node.add_running_call(&mut report);
         report
     }
 

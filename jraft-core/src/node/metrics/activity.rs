@@ -72,15 +72,19 @@ impl NodeImpl {
         let mut activity = self.metrics.activity.activity(mark);
         activity.database_bytes =
             self.storage.snapshots.as_ref().and_then(|it| it.database_bytes());
+        activity.slow_calls = self.calls().slowest(mark.at);
         activity
     }
 
     fn activity_mark(&self) -> Mark {
+        // A `StateMachine` reads its state by itself, so only its requests for a read index count.
         let callers = &self.metrics.callers;
+        let linearizable_reads = callers.leased_reads.get() + callers.read_index_reads.get();
+        let is_typed = self.extract_command.is_some();
         Mark {
             at: self.env.clock.now(),
             committed: self.with_state(|state| state.current_commit()).map(|index| index.0),
-            reads: callers.leased_reads.get() + callers.read_index_reads.get(),
+            reads: if is_typed { self.calls().read_count() } else { linearizable_reads },
         }
     }
 }

@@ -29,7 +29,7 @@ use tokio::sync::oneshot;
 use super::recovery::Stored;
 use crate::state_machine::{ApplyError, HostedMachine, Position, SnapshotReader};
 
-const GUIDE: &str = "See docs/tasks/group/lost-database.md";
+const GUIDE: &str = "See docs/tasks/disk.md#lost-and-swapped-databases";
 const CHECKPOINT_WITHOUT_DATABASE: &str = "its state is in the database of a `StateMachine`, which \
     this build cannot resume from. Nothing was deleted. Take a backup with the build that wrote it, \
     and restore that";

@@ -45,7 +45,7 @@ pub(crate) async fn recover_meta(
         "may have lost data and has none left, so it starts as on a new disk"
     };
     slog::warn!(
-        env.log, "this node {consequence}. See docs/tasks/group/corrupt-files.md";
+        env.log, "this node {consequence}. See docs/tasks/corruption.md";
         "node" => %id, "reason" => loss
     );
     Ok(meta)

@@ -218,7 +218,7 @@ impl RuntimeBuilder {
     }
 
     /// Carries the traffic of all nodes and clients over `net` instead of TCP. TLS, if it is
-    /// configured, runs on top of it. `docs/develop/extending.md` has an example.
+    /// configured, runs on top of it. `docs/develop/threads.md#a-custom-transport` has an example.
     #[cfg(feature = "bolt")]
     pub fn transport(mut self, net: Arc<dyn jraft_rpc::Net>) -> Self {
         self.net.transport = Some(Transport::Streams(net));

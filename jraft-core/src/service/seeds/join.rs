@@ -190,11 +190,11 @@ fn explain_missing_leader(survey: &Survey, own: &NodeReport, request: &JoinReque
         (Some(old), _) => format!(
             "waiting for a leader, to move from {old} to this address. If too few members have \
              kept their addresses for a quorum, start some at their old ones, or see \
-             docs/tasks/group/addresses.md"
+             docs/tasks/members.md#changing-addresses"
         ),
         (None, Some(member)) => format!(
             "waiting for the group of {member} to have a leader. If most voters have lost their \
-             data, see docs/tasks/group/lost-majority.md"
+             data, see docs/tasks/lost-majority.md"
         ),
         (None, None) => "waiting to join a group, or for `jraft-admin init`".to_owned(),
     };

@@ -368,7 +368,7 @@ fn replicates_to(cluster: &Cluster, leader: usize, node: usize) -> bool {
 /// Returns whether the node reports that its data cannot be used, and what to do about it.
 fn reports_remedy(node: &Node) -> bool {
     let faults = format!("{:?}", node.report().faults);
-    faults.contains("discard its data for this group") || faults.contains("divergence.md")
+    faults.contains("discard its data for this group") || faults.contains("on stale copies")
 }
 
 #[cfg(test)]

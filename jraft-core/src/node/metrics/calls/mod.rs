@@ -86,6 +86,10 @@ impl Calls {
         self.slow.lock().slowest(now)
     }
 
+    pub(in crate::node) fn read_count(&self) -> u64 {
+        self.histograms.lock().reads.values().map(|histogram| histogram.snapshot().count()).sum()
+    }
+
     pub(in crate::node) fn snapshot(&self) -> CallMetrics {
         let copy = |histograms: &BTreeMap<String, Arc<Histogram>>| {
             let named = histograms.iter();
