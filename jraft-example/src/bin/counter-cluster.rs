@@ -11,9 +11,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clap::Parser;
+use indicatif::HumanCount;
 use jraft_core::client::GroupClient;
 use jraft_example::cluster::{
-    self, ClusterArgs, Harness, INITIAL_CLUSTER_SIZE, Verdict, format_count, format_duration,
+    self, ClusterArgs, Harness, INITIAL_CLUSTER_SIZE, Verdict, format_duration,
 };
 use jraft_example::counter::Counter;
 use jraft_example::load::WorkloadOptions;
@@ -192,8 +193,8 @@ async fn check_linearizable_read(
         return Err(io::Error::other(format!("stale read: expected at least {acked}, got {read}")));
     }
     // The read may exceed `acked`, because other clients keep writing.
-    let acked = format_count(acked.unsigned_abs());
-    let read = format_count(read.unsigned_abs());
+    let acked = HumanCount(acked.unsigned_abs());
+    let read = HumanCount(read.unsigned_abs());
     harness.report(&format!(
         "linearizable read sees {read} writes, including all {acked} acknowledged before it"
     ));
@@ -215,7 +216,7 @@ struct Timings {
 /// Prints the statistics of the run.
 async fn report_stats(harness: &mut Harness, timings: &Timings) {
     let nodes = harness.cluster.poll_stats().await;
-    let snapshots = nodes.iter().flatten().map(|stats| format_count(stats.snapshot));
+    let snapshots = nodes.iter().flatten().map(|stats| HumanCount(stats.snapshot).to_string());
     let snapshots = snapshots.collect::<Vec<_>>().join("; ");
 
     let workload_stats = &harness.workload_stats;
@@ -243,10 +244,10 @@ async fn report_stats(harness: &mut Harness, timings: &Timings) {
          replacement {replacement} until the new server caught up\n\
          fsyncs      {} on the three nodes, {writes_per_fsync:.1} writes per fsync\n\
          snapshots   at index {snapshots} on the three nodes",
-        format_count(acked),
-        format_count(per_second),
+        HumanCount(acked),
+        HumanCount(per_second),
         format_duration(timings.elapsed),
-        format_count(fsyncs),
+        HumanCount(fsyncs),
     ));
 }
 
@@ -265,7 +266,7 @@ fn report_verdict(
             "counter     {} on all three nodes, before and after the full restart\n\
              result      OK: no acknowledged write was lost or applied twice\n\
              {NEXT_STEPS}",
-            format_count((initial_value + verdict.growth).unsigned_abs())
+            HumanCount((initial_value + verdict.growth).unsigned_abs())
         ));
     } else {
         harness.report(&format!(

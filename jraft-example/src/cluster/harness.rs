@@ -7,12 +7,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use indicatif::HumanCount;
 use jraft_core::PeerId;
 use jraft_core::client::GroupClient;
 use tokio::task::JoinHandle;
 
+use super::format_duration;
 use super::screen::{Screen, View};
-use super::text::{format_count, format_duration};
 use super::{Cluster, INITIAL_CLUSTER_SIZE, find_leader};
 use crate::counter::{Counter, Stats};
 use crate::load::{Sums, Verdict, Workload, WorkloadOptions, WorkloadStats};
@@ -387,13 +388,13 @@ impl std::fmt::Display for Restart {
         let backlog = if self.has_log {
             "replaying its log".to_owned()
         } else {
-            format!("{} entries behind", format_count(self.missed_entries))
+            format!("{} entries behind", HumanCount(self.missed_entries))
         };
         let ready_time = format_duration(self.ready_time);
         let catch_up_time = format_duration(self.catch_up_time);
         write!(f, "ready after {ready_time}, then {backlog}, ")?;
         if let Some(index) = self.installed_snapshot {
-            write!(f, "installed a snapshot at index {}, ", format_count(index))?;
+            write!(f, "installed a snapshot at index {}, ", HumanCount(index))?;
         }
         write!(f, "caught up after {catch_up_time}")
     }

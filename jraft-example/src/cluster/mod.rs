@@ -10,7 +10,6 @@ mod ports;
 mod process;
 mod program;
 mod screen;
-mod text;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -31,7 +30,6 @@ pub use harness::{Harness, Restart};
 pub use ports::reserve_ports;
 pub use process::Server;
 pub use program::{ClusterArgs, run};
-pub use text::{format_count, format_duration};
 
 pub use crate::load::Verdict;
 
@@ -357,3 +355,8 @@ pub fn find_leader(all_stats: &[Option<Stats>]) -> Option<usize> {
 }
 
 const STATS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Formats a duration with one decimal, as in `40.2ms`.
+pub fn format_duration(duration: Duration) -> String {
+    format!("{duration:.1?}")
+}

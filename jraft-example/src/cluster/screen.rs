@@ -3,10 +3,9 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
-use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{HumanCount, MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use textwrap::{Options, WordSplitter};
 
-use super::text::format_count;
 use crate::counter::Stats;
 use crate::real_time::{self, Instant};
 
@@ -178,12 +177,12 @@ fn describe_briefly(node: &NodeView) -> String {
 }
 
 fn describe_throughput(view: &View) -> String {
-    format!("{} acknowledged, {}/s", format_count(view.acked), format_count(view.ops_per_s))
+    format!("{} acknowledged, {}/s", HumanCount(view.acked), HumanCount(view.ops_per_s))
 }
 
 fn format_signed(value: i64) -> String {
     let sign = if value < 0 { "-" } else { "" };
-    format!("{sign}{}", format_count(value.unsigned_abs()))
+    format!("{sign}{}", HumanCount(value.unsigned_abs()))
 }
 
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
