@@ -26,7 +26,7 @@ SCREENS = {"desktop": (1280, "light"), "phone": (390, "dark")}
 
 
 class Cluster:
-    """Machines of jraft-kv, and a browser tab with the page of the first."""
+    """Machines of jraft-kv or of the bank, and a browser tab with the page of the first."""
 
     def __init__(self, args, processes, directory, page):
         self.args, self.processes, self.directory, self.page = args, processes, directory, page
@@ -39,8 +39,15 @@ class Cluster:
                 f"--listen=127.0.0.1:{25200 + machine}", f"--seeds={SEED}",
                 f"--zone=eu-{'abc'[machine % 3]}", *options])
 
-    def admin(self, line):
-        command = [self.args.programs / "jraft-admin", SEED, *line.split()]
+    def start_bank(self, *machines):
+        for machine in machines:
+            self.processes.start(machine, [
+                self.args.programs / "examples/sharded_bank", "serve", f"--seeds={SEED}",
+                f"--data={self.directory}/{machine}", f"--raft=127.0.0.1:{25000 + machine}",
+                f"--status=127.0.0.1:{25100 + machine}"])
+
+    def admin(self, line, *arguments):
+        command = [self.args.programs / "jraft-admin", SEED, *line.split(), *arguments]
         subprocess.run(command, check=True, capture_output=True, timeout=600)
 
     def fill(self, mib):
@@ -140,10 +147,29 @@ def many_shards(cluster):
     cluster.screenshot("many-shards")
 
 
+def slow_calls(cluster):
+    cluster.start_bank(0, 1, 2)
+    cluster.admin("cluster init --shards=2")
+    cluster.open()
+    name = "[<script>alert(1)</script>]"
+    count = f"WITH RECURSIVE {name}(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM {name} LIMIT 1234567)"
+    cluster.admin("-g 0 sql", f"{count} SELECT max(n) FROM {name}")
+    cluster.expect("#slow-calls", f"{name} LIMIT ?")
+    cluster.expect_count("main script", 0)
+    cluster.expect("#totals", "Database")
+    cluster.screenshot("slow-calls")
+
+    cluster.page.click("#slow-calls a")
+    cluster.processes.stop(2)
+    cluster.expect("#problems", "127.0.0.1:25002 is down")
+    cluster.expect("#slow-calls", name)
+    cluster.screenshot("member-down")
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--programs", metavar="DIR", type=Path, required=True,
-                        help="contains jraft-kv and jraft-admin")
+                        help="contains jraft-kv, jraft-admin and examples/sharded_bank")
     parser.add_argument("--out", metavar="DIR", type=Path, required=True,
                         help="receives the screenshots and the logs")
     args = parser.parse_args()
@@ -152,7 +178,7 @@ def main():
     with sync_playwright() as playwright:
         program = shutil.which("chromium") or shutil.which("google-chrome")
         browser = playwright.chromium.launch(executable_path=program, args=["--no-proxy-server"])
-        for scenario in one_shard, outage, transfers, many_shards:
+        for scenario in one_shard, outage, slow_calls, transfers, many_shards:
             name, page, messages = scenario.__name__, browser.new_page(), []
             page.on("pageerror", lambda error: messages.append(str(error)))
             page.on("console", lambda message: messages.append(message.text))

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod admin_errors;
+mod backup_messages;
 mod cli_service;
 mod client;
 mod commit_callbacks;

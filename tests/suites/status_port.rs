@@ -310,13 +310,14 @@ fn page_summarizes_many_groups_despite_hung_member() {
     let page = get(&port, "/").1;
     for part in [
         "60 of 61 groups are unhealthy, 60 unavailable. 1 of 2 processes reachable.",
-        &format!("{hung} is unreachable</span> in 60 groups"),
+        &format!("{hung} is down"),
+        "no leader in 60 groups, such as g0",
         "The 50 worst or busiest of 61 groups",
-        &format!("✕ no leader; {hung} is unreachable"),
+        &format!("✕ no leader; {hung} down"),
     ] {
         assert!(page.contains(part), "{part} is not in:\n{page}");
     }
-    assert_eq!(page.matches("<tr").count(), 55, "the number of rows is limited:\n{page}");
+    assert_eq!(page.matches("<tr").count(), 54, "the number of rows is limited:\n{page}");
     assert!(get(&port, "/?q=g").1.contains("The 50 worst or busiest of 60 groups"));
     assert!(get(&port, "/?q=lon").1.contains("?group=alone"));
     assert!(!get(&port, "/?q=%22%3E%3Cb%3E").1.contains("<b>"));

@@ -162,7 +162,7 @@ fn demo_is_built_without_databases_or_simulator_hooks() {
         line.split(['[', ']']).nth(1).unwrap()
     };
     assert_eq!(features_of("jraft-example"), "");
-    assert_eq!(features_of("jraft-core"), "bolt,cli,default,html,http,signal,tls,wal");
+    assert_eq!(features_of("jraft-core"), "bolt,cli,default,http,signal,tls,wal");
     assert_eq!(features_of("jraft-rpc"), "tls");
     for package in ["jraft-consensus", "jraft-spi", "jraft-storage"] {
         assert_eq!(features_of(package), "", "{package}");

@@ -91,14 +91,15 @@ fn table_of_problems_has_the_advice_for_each_kind() {
     let rules = read("alerts.yml");
     let mut table = "| `kind` | Alerts | Advice | Procedure |\n| - | - | - | - |\n".to_owned();
     for kind in ProblemKind::all() {
-        let Advice { alerts, page, action, in_cluster, without_leader } = Advice::of(kind);
+        let Advice { alerts, page, action, in_cluster, without_quorum } = Advice::of(kind);
         for alert in alerts {
             assert!(rules.contains(&format!("- alert: {alert}\n")), "there is no alert {alert}");
         }
         let alerts = list(alerts.iter().map(|alert| format!("`{alert}`")));
         let mut advice = action.to_owned();
         advice.extend(in_cluster.map(|text| format!(" *In a cluster:* {text}")));
-        advice.extend(without_leader.map(|text| format!(" *Without a leader:* {text}")));
+        advice
+            .extend(without_quorum.map(|text| format!(" *While writes do not complete:* {text}")));
 
         let text = fs::read_to_string(root().join(page)).unwrap();
         let title = text.lines().next().unwrap().trim_start_matches("# ");

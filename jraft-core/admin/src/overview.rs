@@ -105,7 +105,8 @@ impl Deployment {
         let has_many_groups = overview.groups.len() > 1;
         let mut lines = Vec::new();
         for (process, gap) in &overview.not_covered {
-            let is_named = overview.problems.iter().any(|it| it.processes.contains(process));
+            let is_named =
+                overview.problems.iter().any(|problem| problem.processes.contains(process));
             if has_many_groups || !is_named {
                 lines.push(format!("not covered: {gap}"));
             }

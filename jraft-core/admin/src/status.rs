@@ -90,7 +90,8 @@ impl Admin {
                 }
             }
             Deployment::Cluster(status) => {
-                let machines: Vec<_> = status.machines.iter().map(|it| &it.address).collect();
+                let machines: Vec<_> =
+                    status.machines.iter().map(|machine| &machine.address).collect();
                 if let Some(process) = process.filter(|process| !machines.contains(process)) {
                     return Err(Failure::invalid(format!(
                         "{process} is not a machine of this cluster, which has {}",

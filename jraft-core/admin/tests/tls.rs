@@ -43,11 +43,15 @@ fn missing_or_foreign_certificate_is_named_without_waiting_for_a_leader() {
     let foreign = Certificates::default();
     drop(foreign.issue("m0"));
     let path = |certificates: &Certificates, file| certificates.path("m0").join(file);
-    let with = |own: &Certificates, trusted: &Certificates| {
-        let files = [path(own, "own.pem"), path(own, "own.key"), path(trusted, "ca.pem")];
+    let both_cas = path(&foreign, "both.pem");
+    let cas = [&certificates, &foreign].map(|it| std::fs::read(path(it, "ca.pem")).unwrap());
+    std::fs::write(&both_cas, cas.concat()).unwrap();
+    let trusting = |ca| {
+        let files = [path(&foreign, "own.pem"), path(&foreign, "own.key"), ca];
         ["JRAFT_CERT", "JRAFT_KEY", "JRAFT_CA"].into_iter().zip(files).collect::<Vec<_>>()
     };
-    for files in [Vec::new(), with(&foreign, &foreign), with(&foreign, &certificates)] {
+    // The tool has no certificate, it rejects that of the member, or the member rejects its one.
+    for files in [Vec::new(), trusting(path(&foreign, "ca.pem")), trusting(both_cas)] {
         let run = |arguments: &[&str]| {
             let mut command = admin_command();
             command.arg(cluster.address(0)).args(["-g", "named", "--json"]).envs(files.clone());

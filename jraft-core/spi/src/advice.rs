@@ -1,7 +1,7 @@
 //! What an operator should do about each kind of problem.
 //!
-//! `jraft-admin status`, the status page and the table in `docs/tasks/troubleshooting.md` show these
-//! rows. They are in the crate of [`ProblemKind`], because only here can a `match` be exhaustive.
+//! `jraft-admin status`, the status page and the table in `docs/tasks/troubleshooting.md` show
+//! these rows. Only the crate of [`ProblemKind`] can match it exhaustively, so they are here.
 
 use crate::ProblemKind;
 
@@ -16,8 +16,9 @@ pub struct Advice {
     pub action: &'static str,
     /// What to do instead in a sharded cluster.
     pub in_cluster: Option<&'static str>,
-    /// What to do instead while a group has no leader, and so can neither repair nor remove members.
-    pub without_leader: Option<&'static str>,
+    /// What to do instead while a group commits nothing, and so can neither repair nor remove
+    /// members.
+    pub without_quorum: Option<&'static str>,
 }
 
 impl Advice {
@@ -26,7 +27,7 @@ impl Advice {
         page: &'static str,
         action: &'static str,
     ) -> Self {
-        Self { alerts, page, action, in_cluster: None, without_leader: None }
+        Self { alerts, page, action, in_cluster: None, without_quorum: None }
     }
 
     /// Returns the row of `kind`.
@@ -70,8 +71,8 @@ impl Advice {
         Self { in_cluster: Some(action), ..self }
     }
 
-    const fn without_leader(self, action: &'static str) -> Self {
-        Self { without_leader: Some(action), ..self }
+    const fn without_quorum(self, action: &'static str) -> Self {
+        Self { without_quorum: Some(action), ..self }
     }
 }
 
@@ -113,11 +114,8 @@ const NO_LEADER: Advice = Advice::new(
 );
 const NO_PROGRESS: Advice = Advice::new(
     &["JraftNoReadyMember"],
-    "docs/tasks/monitoring.md",
-    "Repair the members that are named here.",
-)
-.in_cluster(
-    "Repair the machines of these shards. `status --group N` shows each replica of shard N.",
+    "docs/tasks/troubleshooting.md",
+    "The message, or a problem of a process, names the cause. Follow the advice for that.",
 );
 const HALTED: Advice = Advice::new(
     &["JraftNoReadyMember", "JraftMemberNotReady"],
@@ -131,8 +129,9 @@ const MIGRATION_FAILED: Advice = Advice::new(
 );
 const APP_FAILURE: Advice = Advice::new(
     &["JraftAppFailed"],
-    "docs/tasks/upgrade.md",
-    "Fix the application. `can-restart` paces the rollout.",
+    "docs/tasks/monitoring.md",
+    "A migration or a script of `jraft-admin sql` may only need more time. Otherwise fix the \
+     application. `can-restart` paces the rollout.",
 );
 const OVERLOADED: Advice = Advice::new(
     &["JraftProposalsRejected"],
@@ -158,9 +157,10 @@ const DOWN: Advice = Advice::new(
      old one.",
 )
 .in_cluster(
-    "Start it, or check its network. If it will not return, remove it with `cluster drain`.",
+    "Start it, or check its network. If it will not return, start a new machine, and remove the old one \
+     with `cluster drain`.",
 )
-.without_leader("Start it with its data, or check its network.");
+.without_quorum("Start it with its data, or check its network.");
 const ACCESS_DENIED: Advice = Advice::new(
     &["JraftNoFailureTolerance"],
     "docs/tasks/tls.md",
@@ -186,18 +186,23 @@ const DISK_STALLED: Advice = Advice::new(
     &["JraftDiskStalled"],
     "docs/tasks/disk.md",
     "Check its disk. If that has failed, start the process with an empty one.",
-);
+)
+.without_quorum("Check its disk, and keep its data: the other members have no quorum without it.");
 const DISK_UNWRITABLE: Advice = Advice::new(
     &["JraftDiskFull"],
     "docs/tasks/disk.md",
     "If its disk is full, free some space: the process resumes by itself. If the disk has failed, \
      start the process with an empty one.",
+)
+.without_quorum(
+    "If its disk is full, free some space: the process resumes by itself. Keep its data, because \
+     the other members have no quorum without it.",
 );
 const LOW_ON_SPACE: Advice = Advice::new(
     &["JraftDatabaseLowOnSpace"],
     "docs/tasks/disk.md",
-    "Delete data or enlarge the disk, until it has more than `min_free_disk_bytes` free. Reads and \
-     deletions still work.",
+    "Delete data or enlarge the disk, until it has more than `min_free_disk_bytes` free: by default \
+     a quarter of the disk, at most 1 GiB. Reads and deletions still work.",
 );
 const BLOCKED: Advice = Advice::new(
     &["JraftMemberNotReady"],
@@ -216,7 +221,7 @@ const NO_DATA: Advice = Advice::new(
     "docs/tasks/disk.md",
     "The leader sends it a copy. Stop no other process meanwhile.",
 )
-.without_leader("Keep it running. It gets a copy once its groups have a quorum without it.");
+.without_quorum("Keep it running. It gets a copy once its groups have a quorum without it.");
 const NOT_READY: Advice = Advice::new(
     &["JraftMemberNotReady", "JraftMemberWithoutLeader"],
     "docs/tasks/monitoring.md",

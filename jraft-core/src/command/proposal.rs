@@ -70,9 +70,15 @@ impl ReplyFuture {
                 Self { result, blocked_in: Some(BlockedIn { forwarding, number }) }
             }
             Pushed::Closed => reject(rejection::shutting_down()),
-            Pushed::Full => reject(full_queue_rejection(member)),
+            Pushed::Full => {
+                // Without a leader, the queue fills up under any load.
+                if node.view.leader().is_some() {
+                    member.forwarding.app_info.status.overload.record(&node.env);
+                }
+                reject(full_queue_rejection(member))
+            }
             Pushed::Overloaded(pending) => {
-                member.forwarding.app_info.status.record_overload(&node.env);
+                member.forwarding.app_info.status.overload.record(&node.env);
                 reject(rejection::overloaded(member.node.id(), pending))
             }
         }

@@ -2,19 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
-use std::time::Duration;
 
 use jraft_consensus::NodeReport;
-use jraft_spi::env::{Env, MonoTime};
+use jraft_spi::env::MonoTime;
 use jraft_spi::{Fault, ProblemKind};
 
+use super::LastOverload;
+use crate::status::process::OVERLOAD;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-
-/// How long the status shows that a command was rejected because of an overload.
-const OVERLOAD_REPORT_TIME: Duration = Duration::from_secs(10);
-const OVERLOAD: &str = "overloaded within the last 10 s: commands are rejected, because they would \
-                        wait too long";
 
 /// The parts of an application whose failure no caller may see, and that the status therefore
 /// reports.
@@ -47,8 +43,7 @@ pub(crate) struct AppStatus {
     failures: Mutex<BTreeMap<AppPart, String>>,
     database_engine: OnceLock<String>,
     database_problems: Mutex<Vec<String>>,
-    /// When this member last rejected a command because of an overload.
-    overloaded_at: Mutex<Option<MonoTime>>,
+    pub(crate) overload: LastOverload,
 }
 
 impl AppStatus {
@@ -92,24 +87,11 @@ impl AppStatus {
 
     /// Replaces the problems of the database, and logs the new ones.
     #[cfg(feature = "wal")]
-    pub(crate) fn set_database_problems(&self, problems: &[String], env: &Env) {
+    pub(crate) fn set_database_problems(&self, problems: &[String], env: &jraft_spi::env::Env) {
         let previous = std::mem::replace(&mut *self.database_problems.lock(), problems.to_vec());
         for problem in problems.iter().filter(|problem| !previous.contains(problem)) {
             slog::warn!(env.log, "{problem}");
         }
-    }
-
-    /// Records that a command was rejected because of an overload. Logs the start of that overload.
-    pub(crate) fn record_overload(&self, env: &Env) {
-        let now = env.clock.now();
-        if !self.is_overloaded(now) {
-            slog::warn!(env.log, "{OVERLOAD}");
-        }
-        *self.overloaded_at.lock() = Some(now);
-    }
-
-    fn is_overloaded(&self, now: MonoTime) -> bool {
-        self.overloaded_at.lock().is_some_and(|at| now.since(at) < OVERLOAD_REPORT_TIME)
     }
 
     pub(super) fn add_to_report(&self, report: &mut NodeReport, now: MonoTime) {
@@ -126,7 +108,7 @@ impl AppStatus {
             report.faults.push(Fault::new(ProblemKind::Database, problem));
         }
 
-        if self.is_overloaded(now) {
+        if self.overload.is_recent(now) {
             report.faults.push(Fault::new(ProblemKind::Overloaded, OVERLOAD));
         }
     }

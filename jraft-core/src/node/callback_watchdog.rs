@@ -28,6 +28,7 @@ const SLOW_DISK_TIME: Duration = Duration::from_secs(2);
 /// What the periodic checks of a node keep from one second to the next.
 struct PeriodicChecks {
     was_call_long: bool,
+    was_disk_slow: bool,
     /// The last value seen of `ProcessLimits::reply_shortages`.
     reply_shortages: usize,
     leader_change: LeaderChangeLogger,
@@ -42,6 +43,7 @@ impl PeriodicChecks {
         self.load_sampler.poll(node);
         self.ping_sampler.poll(node);
         node.sample_activity();
+        self.log_slow_disk(node);
         if let Some(snapshots) = &node.storage.snapshots {
             snapshots.saves.report(&node.inbox);
         }
@@ -53,6 +55,14 @@ impl PeriodicChecks {
         }
         self.reply_shortages = reply_shortages;
     }
+
+    fn log_slow_disk(&mut self, node: &NodeImpl) {
+        let fsync_time = node.storage.log.metrics.slow_sync_time(node.env.clock.now());
+        if let Some(time) = fsync_time.filter(|_| !self.was_disk_slow) {
+            slog::warn!(node.env.log, "the disk of the log is slow"; "fsync_ms" => time.as_millis());
+        }
+        self.was_disk_slow = fsync_time.is_some();
+    }
 }
 
 impl NodeImpl {
@@ -63,6 +73,7 @@ impl NodeImpl {
         let node = Arc::downgrade(self);
         let mut checks = PeriodicChecks {
             was_call_long: false,
+            was_disk_slow: false,
             reply_shortages: self.event_loop.limits.reply_shortages.load(Ordering::Relaxed),
             leader_change: LeaderChangeLogger::default(),
             load_sampler: LoadSampler::default(),

@@ -18,6 +18,7 @@ mod lifecycle;
 mod limits;
 pub(crate) mod metrics;
 mod node_impl;
+mod overload;
 mod pings;
 mod proposal_queue;
 mod query;
@@ -43,6 +44,7 @@ pub(crate) use self::lifecycle::NodeParts;
 pub(crate) use self::limits::{Charge, LimitSettings, ProcessLimits};
 pub(crate) use self::metrics::calls::{CallName, CallTimer, Calls, CallsCell};
 pub(crate) use self::node_impl::{ExtractCommand, NodeImpl};
+pub(crate) use self::overload::LastOverload;
 #[cfg(feature = "sim")]
 pub use self::snapshot::export::copy_state;
 pub(crate) use self::snapshot::{export::Spills, progress::ListedTransfer};

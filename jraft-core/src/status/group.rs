@@ -192,6 +192,10 @@ pub fn assess_group(
         metrics: group.metrics.get(&status.id).map(|metrics| (status.id.clone(), metrics.clone())),
         ..unreported_group(status.group.clone(), status.conf.clone())
     };
+    // If nothing commits, every member is behind.
+    if problems.iter().any(|problem| problem.kind == ProblemKind::NoProgress) {
+        problems.retain(|problem| problem.kind != ProblemKind::NotReady);
+    }
     set_problems(&mut health, problems);
     health.summary = health.summarize(view);
     health
@@ -246,6 +250,13 @@ impl GroupHealth {
         let reachable = total - unreachable().count();
 
         let leader = match &self.leader {
+            None if self
+                .problems
+                .first()
+                .is_some_and(|problem| problem.kind == ProblemKind::AccessDenied) =>
+            {
+                "The leader is unknown".to_owned()
+            }
             None => "No leader".to_owned(),
             // The leader may be running, for example if this machine has a stale DNS entry.
             Some(leader) if unreachable().any(|member| member.peer == *leader) => {
@@ -282,16 +293,13 @@ impl GroupHealth {
 impl Subject<'_> {
     /// Assesses the voters and the learners, and adds their problems to those of the group.
     fn assess_members(&self, problems: &mut Vec<Finding>) -> Vec<MemberHealth> {
+        // If the whole group has halted, that is stated once.
+        let has_halted = problems.iter().any(|problem| problem.kind == ProblemKind::Halted);
         let mut members = Vec::new();
         for peer in self.view.status.members() {
             let problem = self.member_problem(peer);
             members.push(self.member(peer, self.membership(peer), problem.as_ref()));
-            // If the whole group has halted, that is stated once.
-            let is_stated = |own: &Finding| {
-                problems.iter().any(|stated| stated.process.is_none() && stated.kind == own.kind)
-            };
-            let problem = problem.filter(|problem| !is_stated(problem));
-            problems.extend(problem);
+            problems.extend(problem.filter(|own| !(has_halted && own.kind == ProblemKind::Halted)));
         }
         members
     }

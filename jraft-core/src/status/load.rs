@@ -51,7 +51,7 @@ pub struct MemberCall {
 }
 
 impl Load {
-    /// `earlier` is the node from which the previous assessment has read metrics, and those metrics.
+    /// `earlier` has the metrics of the previous assessment, and the node that sent them.
     pub(super) fn of(group: &Group, earlier: Option<&(PeerId, NodeMetrics)>) -> Self {
         let view = group.view();
         let activities = || group.nodes.values().map(|node| &node.activity);
@@ -64,7 +64,9 @@ impl Load {
             commits_per_s: view.activity.commits_per_s,
             reads_per_s: sum(activities().map(|activity| activity.reads_per_s)),
             database_bytes: view.activity.database_bytes,
-            last_backup_age_ms: activities().filter_map(|it| it.last_backup_age_ms).min(),
+            last_backup_age_ms: activities()
+                .filter_map(|activity| activity.last_backup_age_ms)
+                .min(),
             slow_calls: slowest(calls),
             ..Self::default()
         };

@@ -204,6 +204,8 @@ impl<'a> Assessment<'a> {
     pub fn into_overview(self) -> Overview {
         let Self { inventory, wording, mut groups, mut findings, .. } = self;
         findings.extend(inventory.secret_conflicts());
+        let reports = inventory.process_reports.iter();
+        findings.extend(reports.filter_map(|(address, report)| report.overload_problem(address)));
         let problems = wording.merge(&findings);
         let processes = assess_processes(inventory, &groups, wording.is_cluster);
         let restart_obstacles = restart_obstacles(inventory, &groups, wording);
@@ -276,7 +278,8 @@ fn restart_obstacles(
         }
     }
     for (process, groups) in needed_by {
-        let is_down = inventory.processes.get(process).is_some_and(|it| !it.is_reachable());
+        let is_down =
+            inventory.processes.get(process).is_some_and(|listing| !listing.is_reachable());
         let remark =
             if is_down { ", which does not respond: if it has stopped, start it" } else { "" };
         let reason = format!("{} cannot serve without {process}{remark}", (wording.label)(&groups));

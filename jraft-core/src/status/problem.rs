@@ -141,17 +141,19 @@ impl Wording<'_> {
             by_cause.entry((finding.kind, finding.process.is_some())).or_default().push(finding);
         }
 
-        let lacks_leader = findings.iter().any(|finding| finding.kind == ProblemKind::NoLeader);
+        let is_outage = |kind| matches!(kind, ProblemKind::NoLeader | ProblemKind::NoProgress);
+        let lacks_quorum = findings.iter().any(|finding| is_outage(finding.kind));
         let mut problems = Vec::new();
         for ((kind, _), findings) in by_cause {
-            let processes = sorted_once(findings.iter().filter_map(|it| it.process.clone()));
-            let groups = sorted_once(findings.iter().filter_map(|it| it.group.clone()));
+            let processes =
+                sorted_once(findings.iter().filter_map(|finding| finding.process.clone()));
+            let groups = sorted_once(findings.iter().filter_map(|finding| finding.group.clone()));
             let row = Advice::of(kind);
-            let advice = (row.without_leader.filter(|_| lacks_leader))
+            let advice = (row.without_quorum.filter(|_| lacks_quorum))
                 .or(row.in_cluster.filter(|_| self.is_cluster));
             problems.push(Problem {
                 kind,
-                severity: findings.iter().map(|it| it.severity).max().unwrap_or_default(),
+                severity: findings.iter().map(|finding| finding.severity).max().unwrap_or_default(),
                 summary: self.summarize(kind, &processes, &groups),
                 details: self.details(&findings),
                 advice: advice.unwrap_or(row.action),
@@ -220,12 +222,14 @@ impl Wording<'_> {
             ProblemKind::Halted => format!("{who} {has} halted in {groups}"),
             ProblemKind::MigrationFailed => format!("a migration has failed in {groups}"),
             ProblemKind::AppFailure => {
-                format!("a call of the application has failed or is stuck in {groups}")
+                format!("a call has failed or is still running in {groups}")
             }
-            ProblemKind::Overloaded => format!("more commands arrive than {groups} can handle"),
+            ProblemKind::Overloaded if who.is_empty() => format!("an overload of {groups}"),
+            ProblemKind::Overloaded => format!("{who} {is} overloaded"),
             ProblemKind::SaveStalled => format!("{who} cannot finish a snapshot of {groups}"),
             ProblemKind::Database => format!("a database of {groups} needs attention on {who}"),
             ProblemKind::Down => format!("{who} {is} down"),
+            ProblemKind::AccessDenied if who.is_empty() => format!("no access to {groups}"),
             ProblemKind::AccessDenied => format!("{who} {is} up, but the credentials do not match"),
             ProblemKind::Failed => format!("{who} {has} failed in {groups}"),
             ProblemKind::BrokenLink => format!("{who} {has} a broken network link"),

@@ -12,6 +12,9 @@ use super::group::{GroupHealth, MemberHealth, Membership};
 use super::inventory::{Inventory, NodeReportExt};
 use super::problem::Finding;
 
+/// Describes an overload, in the log and in the status.
+pub(crate) const OVERLOAD: &str =
+    "overloaded within the last 10 s: commands are rejected, because they would wait too long";
 /// How long a disk write may take until the disk counts as stalled.
 pub const DISK_STALL_LIMIT: Duration = Duration::from_secs(5);
 /// A certificate that expires sooner is a problem, in the last eighth of its lifetime.
@@ -124,13 +127,15 @@ fn old_build_warning(node: &NodeReport) -> Option<String> {
 pub struct ProcessReport {
     /// Whether the process is a machine of a sharded cluster.
     pub is_machine: bool,
+    /// Whether the program has recently rejected a request because of an overload.
+    pub is_overloaded: bool,
     /// The time until its TLS certificate expires, if it has one.
     pub certificate_valid_for: Option<Duration>,
     /// For how long that certificate was issued.
     pub certificate_lifetime: Option<Duration>,
     /// The age of its oldest incomplete disk write.
     pub disk_stall: Duration,
-    /// How long its last fsync took, if several in a row were slow.
+    /// How long its last slow fsync took, if many recent ones were slow.
     pub slow_fsync: Option<Duration>,
     /// Whom it lets in from other hosts without a role.
     pub openness: Option<Openness>,
@@ -170,6 +175,11 @@ impl ProcessReport {
         })
     }
 
+    pub(super) fn overload_problem(&self, address: &Endpoint) -> Option<Finding> {
+        let finding = || Finding::of_process(ProblemKind::Overloaded, address).detail(OVERLOAD);
+        self.is_overloaded.then(finding)
+    }
+
     /// Returns a finding if the certificate of the process at `address` is about to expire.
     pub fn certificate_problem(&self, address: &Endpoint) -> Option<Finding> {
         let remaining = self.certificate_valid_for.filter(|time| *time < self.problem_time())?;
@@ -181,7 +191,7 @@ impl ProcessReport {
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         let slow_disk = self.slow_fsync.map(|time| {
             format!(
-                "has a slow disk: an fsync takes {}, which delays writes",
+                "has a slow disk: an fsync takes {}. See docs/tasks/disk.md#a-slow-or-stalled-disk",
                 format_duration(time)
             )
         });

@@ -34,7 +34,8 @@ impl<'a> Subject<'a> {
                 other.map(|other| format!("{other} considers itself the leader too"))
             }
         };
-        let split_brain = split_brain.map(|it| inconsistent(ProblemKind::SplitBrain).detail(it));
+        let split_brain =
+            split_brain.map(|detail| inconsistent(ProblemKind::SplitBrain).detail(detail));
         let divergences = self.view.faults_of(ProblemKind::Diverged);
         let divergences = divergences.map(|fault| inconsistent(fault.kind).detail(fault));
         split_brain.into_iter().chain(divergences).collect()
@@ -59,6 +60,10 @@ impl<'a> Subject<'a> {
         {
             return Some(unavailable(ProblemKind::Halted).detail(halted.reason.message()));
         }
+        if self.is_hidden() {
+            let detail = "most members deny access, so the state of the group is unknown";
+            return Some(unavailable(ProblemKind::AccessDenied).detail(detail));
+        }
         if self.leader.is_none() {
             return Some(unavailable(ProblemKind::NoLeader).details(self.reasons_for_no_leader()));
         }
@@ -77,11 +82,20 @@ impl<'a> Subject<'a> {
         } else if view.status.is_quorum(|voter| self.accepts_entries(voter)) {
             let failure =
                 [Check::Disk, Check::Log].iter().find_map(|check| view.failed_checks.get(check))?;
-            format!("the leader {} does not store or apply its entries: {failure}", view.status.id)
+            format!("as seen by the leader {}: {failure}", view.status.id)
         } else {
             "too few voters can store new entries".to_owned()
         };
         Some(unavailable(ProblemKind::NoProgress).detail(reason))
+    }
+
+    /// Returns whether the group may serve unseen, because a quorum runs but denies access.
+    fn is_hidden(&self) -> bool {
+        self.leader.is_none() && self.view.status.is_quorum(|voter| self.denies_access(voter))
+    }
+
+    fn denies_access(&self, member: &PeerId) -> bool {
+        self.kind_of_problem(member) == Some(ProblemKind::AccessDenied)
     }
 
     /// Returns the diagnosis of each node. One outside the group has none, but says why it is.
@@ -118,7 +132,9 @@ impl<'a> Subject<'a> {
                     ProblemKind::MigrationFailed | ProblemKind::AppFailure if is_view => {
                         Finding::new(fault.kind, severity)
                     }
-                    ProblemKind::Overloaded if findings.iter().all(|it| it.kind != fault.kind) => {
+                    ProblemKind::Overloaded
+                        if findings.iter().all(|stated| stated.kind != fault.kind) =>
+                    {
                         Finding::new(fault.kind, severity)
                     }
                     ProblemKind::SaveStalled | ProblemKind::Database | ProblemKind::Unknown => {
@@ -161,15 +177,18 @@ impl<'a> Subject<'a> {
         let voters_where = |condition: &dyn Fn(&PeerId) -> bool| -> Vec<&PeerId> {
             status.members().filter(|member| condition(member)).collect()
         };
-        let mut counted = voters_where(&|voter| self.is_reliable(voter));
-        // While members catch up, all that run may be needed.
-        let is_degraded = !status.is_quorum(|voter| counted.contains(&voter));
-        if is_degraded {
-            counted = voters_where(&|voter| self.may_vote(voter));
+        if self.is_hidden() {
+            return status.members().filter(|voter| self.denies_access(voter)).cloned().collect();
         }
-        if !status.is_quorum(|voter| counted.contains(&voter)) {
+        let reliable = voters_where(&|voter| self.is_reliable(voter));
+        let is_quorum = |voters: &Vec<&PeerId>| status.is_quorum(|voter| voters.contains(&voter));
+        let is_degraded = !is_quorum(&reliable);
+        // While members catch up, all that can store entries may be needed, or even all that run.
+        let storing = voters_where(&|voter| self.may_vote(voter) && !self.has_failed_disk(voter));
+        let running = voters_where(&|voter| self.may_vote(voter));
+        let Some(counted) = [reliable, storing, running].into_iter().find(is_quorum) else {
             return Vec::new();
-        }
+        };
 
         let is_catching_up = is_degraded && self.leader.is_some() && self.outage().is_none();
         let mut applying = counted.clone();
@@ -189,6 +208,11 @@ impl<'a> Subject<'a> {
             Some(ProblemKind::Halted) => self.observed_problem(voter).is_none(),
             Some(_) => false,
         }
+    }
+
+    fn has_failed_disk(&self, voter: &PeerId) -> bool {
+        use ProblemKind::{DiskStalled, DiskUnwritable};
+        matches!(self.kind_of_problem(voter), Some(DiskStalled | DiskUnwritable))
     }
 
     fn may_vote(&self, voter: &PeerId) -> bool {

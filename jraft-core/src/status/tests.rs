@@ -53,6 +53,11 @@ fn set_listing(inventory: &mut Inventory, peer: &str, listing: Listing) {
     }
 }
 
+fn stall_disk(inventory: &mut Inventory, peer: &str) {
+    let report = inventory.process_reports.entry(peer.parse().unwrap()).or_default();
+    report.disk_stall = super::process::DISK_STALL_LIMIT;
+}
+
 fn failed(code: RaftError) -> Listing {
     Listing::Failed(Status::new(code, "reason"))
 }
@@ -112,8 +117,8 @@ fn skipped_step_of_a_rotation_is_named_and_forbids_restarts() {
 fn every_kind_has_advice_in_whole_sentences() {
     assert!(ProblemKind::all().any(|kind| kind == ProblemKind::SecretConflict));
     for kind in ProblemKind::all() {
-        let Advice { action, in_cluster, without_leader, .. } = Advice::of(kind);
-        for text in [Some(action), in_cluster, without_leader].into_iter().flatten() {
+        let Advice { action, in_cluster, without_quorum, .. } = Advice::of(kind);
+        for text in [Some(action), in_cluster, without_quorum].into_iter().flatten() {
             assert!(text.starts_with(char::is_uppercase) && text.ends_with('.'), "{kind:?}");
         }
     }
@@ -145,6 +150,40 @@ fn process_that_denies_access_is_not_called_down() {
         assert!(overview.summary.starts_with(summary), "{}", overview.summary);
         assert_eq!(overview.restart_problems(None), [overview.summary.clone()]);
     }
+}
+
+#[test]
+fn quorum_that_denies_access_is_no_reason_for_a_recovery_or_a_restart() {
+    let mut inventory = healthy_inventory();
+    for peer in ["a:1", "b:1"] {
+        set_listing(&mut inventory, peer, failed(RaftError::EACCES));
+    }
+    for name in ["g0", "g1", "g2", "g3"] {
+        node(&mut inventory, name, "c:1").status.leader = None;
+    }
+    assert_eq!(kinds(&inventory), [ProblemKind::AccessDenied; 2]);
+    let overview = assess(&inventory);
+    assert_eq!(overview.verdict, Verdict::Unavailable);
+    let may_restart = |peer: &str| overview.restart_problems(peer.parse().ok().as_ref()).is_empty();
+    assert_eq!(["a:1", "b:1", "c:1"].map(may_restart), [false, false, true]);
+}
+
+#[test]
+fn overload_of_a_programs_own_queue_is_a_problem_of_its_process() {
+    let mut inventory = healthy_inventory();
+    inventory.process_reports.entry("b:1".parse().unwrap()).or_default().is_overloaded = true;
+    assert!(problems(&inventory)[0].starts_with("b:1 is overloaded"));
+}
+
+#[test]
+fn stalled_majority_is_neither_blamed_on_the_leader_nor_told_to_discard_its_data() {
+    let mut inventory = healthy_inventory();
+    stall_disk(&mut inventory, "b:1");
+    assert!(assess(&inventory).problems[0].advice.contains("an empty one"));
+    stall_disk(&mut inventory, "c:1");
+    node(&mut inventory, "g0", "a:1").failed_checks.insert(Check::Log, "not persisted".into());
+    assert_eq!(kinds(&inventory), [ProblemKind::NoProgress, ProblemKind::DiskStalled]);
+    assert!(assess(&inventory).problems[1].advice.contains("keep its data"));
 }
 
 #[test]
@@ -268,6 +307,8 @@ fn voter_is_critical_only_if_group_would_stop_without_it() {
         (["ok", "lagging", "lagging"], "a"),
         (["ok", "lagging", "down"], "ab"),
         (["ok", "down", "down"], ""),
+        (["lagging", "stalled", "lagging"], "ac"),
+        (["ok", "stalled", "ok"], "ac"),
         // A fix must be able to reach one halted member after the other.
         (["halted", "halted", "halted"], ""),
         (["ok", "halted", "halted"], "a"),
@@ -283,6 +324,7 @@ fn voter_is_critical_only_if_group_would_stop_without_it() {
                     report.status.halted = Some(Halted::new(LogIndex(1), reason));
                     report.failed_checks.insert(Check::Member, "reason".into());
                 }
+                "stalled" => stall_disk(&mut inventory, peer),
                 "down" => set_listing(&mut inventory, peer, failed(RaftError::EHOSTDOWN)),
                 _ => {}
             }

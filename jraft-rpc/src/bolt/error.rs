@@ -93,6 +93,10 @@ pub(crate) const fn is_http2_settings(bytes: &[u8]) -> bool {
     matches!(bytes, [0, 0, _length, 4, ..])
 }
 
+pub(crate) fn is_tls_handshake(bytes: &[u8]) -> bool {
+    bytes.starts_with(&[0x16, 3])
+}
+
 /// Guesses the protocol of `bytes`, so that an operator can identify a misdirected client.
 pub(crate) fn guess_protocol(bytes: &[u8]) -> String {
     const HTTP_METHODS: [&[u8]; 7] =
@@ -105,7 +109,7 @@ pub(crate) fn guess_protocol(bytes: &[u8]) -> String {
         "HTTP/2 or gRPC".to_owned()
     } else if bytes.starts_with(&[1, 1, 0]) {
         "a bolt request".to_owned()
-    } else if bytes.starts_with(&[0x16, 3]) {
+    } else if is_tls_handshake(bytes) {
         "a TLS handshake, but TLS is not enabled on this port".to_owned()
     } else if bytes.starts_with(b"SSH-") {
         "SSH".to_owned()

@@ -13,6 +13,7 @@ use super::connection::Connection;
 use super::grpc::GrpcChannel;
 use crate::bolt::{Accepts, BoltCodec, Frame, FrameError, RequestFrame, ResponseFrame};
 use crate::convert::{Expected, ResponseError, decode_response, ping_frame};
+use crate::io::RejectedCertificate;
 use crate::io::Stream;
 use crate::member_names::WRONG_MEMBER;
 use crate::stream_io::{read_some, write_loop};
@@ -104,29 +105,29 @@ async fn call_over_bolt(
 async fn read_responses(connection: &Connection, mut reader: impl AsyncRead + Unpin) -> io::Error {
     let mut codec = BoltCodec::new(Accepts::Responses, connection.shared.options.frame_limit());
     let mut buffer = BytesMut::new();
-    loop {
+    let error = loop {
         match codec.decode(&mut buffer) {
             Ok(Some(frame)) => connection.handle_frame(&frame),
             Ok(None) => {
                 connection.restart_suspect_timeout();
                 match read_some(&mut reader, &mut buffer).await {
                     Ok(bytes) => connection.record_read(bytes),
-                    Err(error) => return error,
+                    Err(error) => break error,
                 }
             }
-            Err(error) => {
-                let is_first_frame = !connection.has_received_frame.load(Ordering::Relaxed);
-                if is_first_frame && is_other_protocol(&error) {
-                    connection.mark_calls_undelivered();
-                }
-                return error;
-            }
+            Err(error) => break error,
         }
+    };
+    if !connection.has_received_frame.load(Ordering::Relaxed) && is_refusal(&error) {
+        connection.mark_calls_undelivered();
     }
+    error
 }
 
-/// Returns whether the server expects TLS or gRPC, and so has read no request.
-fn is_other_protocol(error: &io::Error) -> bool {
-    let error = error.get_ref().and_then(|error| error.downcast_ref());
-    matches!(error, Some(FrameError::TlsRequired | FrameError::Grpc))
+/// Returns whether the server expects TLS, gRPC or another certificate, and so has read no request.
+fn is_refusal(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|error| {
+        matches!(error.downcast_ref(), Some(FrameError::TlsRequired | FrameError::Grpc))
+            || matches!(error.downcast_ref(), Some(RejectedCertificate { in_handshake: true, .. }))
+    })
 }

@@ -30,8 +30,13 @@ pub(crate) use tcp::connect_any;
 /// The payload of an [`io::Error`] that occurs when either side rejects the other's TLS
 /// certificate.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct RejectedCertificate(pub(crate) String);
+#[error("{reason}")]
+pub(crate) struct RejectedCertificate {
+    pub(crate) reason: String,
+    /// Whether the handshake has failed. A client of TLS 1.3 learns that only when it reads, after
+    /// it has sent requests which the server discards.
+    pub(crate) in_handshake: bool,
+}
 
 /// A bidirectional byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}

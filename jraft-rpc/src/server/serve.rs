@@ -15,9 +15,13 @@ use super::dispatch::dispatch;
 use super::metrics::BadRequest;
 use super::progress::{FrameProgress, PROGRESS_WINDOW};
 use super::reader::{FrameReader, Input};
+use crate::bolt::is_tls_handshake;
 use crate::bolt::{FixedHeader, FrameKind};
 use crate::io::{Authenticated, Stream};
 use crate::stream_io::{read_some, write_loop};
+
+/// The response to a TLS handshake, which the client recognizes as no TLS record.
+const NO_TLS: &[u8] = b"TLS is not enabled on this port\n";
 
 impl Connection {
     /// Serves the connection until it ends.
@@ -150,6 +154,12 @@ impl Connection {
                             "closed a connection",
                             &reason,
                         );
+                        if is_tls_handshake(&frames.buffer) {
+                            // A silent close would look like a process that has crashed.
+                            self.with_state(|state| {
+                                state.out_queue.tail().extend_from_slice(NO_TLS)
+                            });
+                        }
                         return reason;
                     }
                 }

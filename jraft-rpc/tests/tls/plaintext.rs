@@ -34,7 +34,10 @@ fn both_sides_report_tls_mismatch() {
         let error = ping(&fixture.client(fixture.issue_certificate(&["b"])), &port.endpoint)
             .await
             .unwrap_err();
-        assert!(error.contains("check that the peer has TLS enabled"), "{error}");
+        assert!(
+            error.contains("TLS connection to server:1 failed: peer does not use TLS"),
+            "{error}"
+        );
         port.expect_log("a TLS handshake, but TLS is not enabled on this port").await;
     });
 }

@@ -182,7 +182,7 @@ impl RoundBuilder<'_> {
         // An overloaded leader would otherwise work only for callers that have already left.
         let age = self.time - envelope.time.unwrap_or(self.time);
         if matches!(envelope.content, Content::Command(_)) && age >= self.leader.start_timeout() {
-            self.leader.forwarding.app_info.status.record_overload(&self.node.env);
+            self.leader.forwarding.app_info.status.overload.record(&self.node.env);
             self.node.record_expired_command();
             let message = format!(
                 "the leader is busy with earlier commands or a migration, so this command was not \

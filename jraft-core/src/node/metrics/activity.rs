@@ -71,7 +71,7 @@ impl NodeImpl {
         let mark = self.activity_mark();
         let mut activity = self.metrics.activity.activity(mark);
         activity.database_bytes =
-            self.storage.snapshots.as_ref().and_then(|it| it.database_bytes());
+            self.storage.snapshots.as_ref().and_then(|snapshots| snapshots.database_bytes());
         activity.slow_calls = self.calls().slowest(mark.at);
         activity
     }

@@ -62,7 +62,8 @@ impl<'a> SentReport<'a> {
     fn new(report: &'a NodeReport) -> Self {
         use ProblemKind::{AppFailure, Diverged, MigrationFailed};
         let faults = report.faults.iter();
-        let of_app = faults.clone().filter(|it| matches!(it.kind, MigrationFailed | AppFailure));
+        let of_app =
+            faults.clone().filter(|fault| matches!(fault.kind, MigrationFailed | AppFailure));
         Self {
             report,
             warnings: faults.map(|fault| &*fault.detail).collect(),

@@ -76,6 +76,7 @@ pub(super) struct Inner {
     pub(super) repeats: Arc<Repeats>,
     metrics: MetricsLevel,
     monitoring: Mutex<monitoring::CustomMonitoring>,
+    overload: crate::node::LastOverload,
     /// The logging thread. `None` with a custom `Env`: a simulator has no threads, and its logger
     /// neither blocks nor needs flushing.
     log: Option<Arc<LogThread>>,
@@ -298,6 +299,7 @@ impl RuntimeBuilder {
             members: Arc::default(),
             metrics: self.metrics,
             monitoring: Mutex::default(),
+            overload: Default::default(),
             log,
         });
         Ok(Runtime { inner })

@@ -84,6 +84,15 @@ impl Runtime {
         self.inner.monitoring.lock().readiness = Some(Arc::new(problems));
     }
 
+    /// Reports that the program has rejected a request because of an overload, before that reached
+    /// a group. Call this if the program has a queue of its own.
+    ///
+    /// For the next 10 s, the status of this process has the problem `overloaded`. The start of an
+    /// overload is also logged.
+    pub fn record_overload(&self) {
+        self.inner.overload.record(&self.env());
+    }
+
     /// Makes the status port and the log describe a sharded cluster, and not its single groups.
     pub(crate) fn set_cluster_monitor(&self, monitor: Weak<dyn ClusterMonitor>) {
         self.inner.repeats.details.hide();
@@ -101,6 +110,7 @@ impl Runtime {
         let is_machine = self.inner.monitoring.lock().cluster.is_some();
         ProcessReport {
             is_machine,
+            is_overloaded: self.inner.overload.is_recent(now),
             certificate_valid_for: self.inner.net.certificate_expiry().map(valid_for),
             certificate_lifetime: self.inner.net.certificate_lifetime(),
             openness: self.inner.net.openness(),

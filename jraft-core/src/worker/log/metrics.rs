@@ -14,8 +14,9 @@ use crate::sync::Mutex;
 const MIN_DUMP_INTERVAL: Duration = Duration::from_secs(60);
 /// The duration from which an fsync is slow, as in the alert `JraftFsyncSlow`.
 const SLOW_SYNC_TIME: Duration = Duration::from_millis(100);
-/// Even a good disk has single slow fsyncs, for example after a large write.
-const MIN_SLOW_SYNCS: u32 = 3;
+/// How many of the last eight must be slow. Even a good disk has single slow fsyncs, and even a
+/// slow one has syncs that find nothing to write.
+const MIN_SLOW_SYNCS: u32 = 4;
 /// For how long an idle disk still counts as slow.
 const SLOW_SYNC_MEMORY: Duration = Duration::from_secs(60);
 
@@ -34,7 +35,6 @@ pub(crate) struct LogCounters {
     unsynced_since: Gauge,
     /// Start time of the oldest write that the fsync in flight covers; 0 if there is none.
     syncing_since: Gauge,
-    /// The latest fsyncs, if they were slow.
     slow_syncs: Mutex<SlowSyncs>,
     /// The data directory of the log, if it has one. Labels these metrics.
     pub(crate) directory: OnceLock<String>,
@@ -47,10 +47,11 @@ pub(crate) struct LogCounters {
     last_dump: Mutex<Option<MonoTime>>,
 }
 
-/// Consecutive fsyncs that have each taken at least [`SLOW_SYNC_TIME`].
+/// The recent fsyncs that have taken at least [`SLOW_SYNC_TIME`].
 #[derive(Clone, Copy, Default)]
 struct SlowSyncs {
-    count: u32,
+    /// One bit for each of the last eight fsyncs.
+    history: u8,
     last_duration: Duration,
     last_ended_at: MonoTime,
 }
@@ -95,15 +96,21 @@ impl LogCounters {
 
     fn track_slow_syncs(&self, duration: Duration, now: MonoTime) {
         let mut slow = self.slow_syncs.lock();
-        let count = if duration >= SLOW_SYNC_TIME { slow.count.saturating_add(1) } else { 0 };
-        *slow = SlowSyncs { count, last_duration: duration, last_ended_at: now };
+        slow.history <<= 1;
+        if duration >= SLOW_SYNC_TIME {
+            *slow = SlowSyncs {
+                history: slow.history | 1,
+                last_duration: duration,
+                last_ended_at: now,
+            };
+        }
     }
 
-    /// Returns how long the last fsync took, if the disk is slow.
+    /// Returns how long the last slow fsync took, if the disk is slow.
     pub(crate) fn slow_sync_time(&self, now: MonoTime) -> Option<Duration> {
-        let SlowSyncs { count, last_duration, last_ended_at } = *self.slow_syncs.lock();
+        let SlowSyncs { history, last_duration, last_ended_at } = *self.slow_syncs.lock();
         let is_recent = now.since(last_ended_at) < SLOW_SYNC_MEMORY;
-        (count >= MIN_SLOW_SYNCS && is_recent).then_some(last_duration)
+        (history.count_ones() >= MIN_SLOW_SYNCS && is_recent).then_some(last_duration)
     }
 
     /// Returns whether a group may dump its flight recorder now, and if so records the dump. Each
@@ -149,10 +156,11 @@ mod tests {
             metrics.track_slow_syncs(Duration::from_millis(millis), at(1));
             metrics.slow_sync_time(at(1)).is_some()
         };
-        let results = [900, 900, 1, 100, 100, 300].map(is_slow_after);
-        assert_eq!(results, [false, false, false, false, false, true]);
+        let results = [900, 900, 1, 100, 300, 1].map(is_slow_after);
+        assert_eq!(results, [false, false, false, false, true, true]);
         assert_eq!(metrics.slow_sync_time(at(60)), Some(Duration::from_millis(300)));
         assert_eq!(metrics.slow_sync_time(at(61)), None);
+        assert_eq!([1; 4].map(is_slow_after), [true, true, false, false]);
     }
 
     #[test]

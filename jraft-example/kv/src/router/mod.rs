@@ -10,8 +10,8 @@ mod worker;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_cluster::ClusterClient;
 use jraft_cluster::placement::Placement;
+use jraft_cluster::{Cluster, ClusterClient};
 
 use self::senders::{Programs, Reads, Writes};
 use self::worker::Queue;
@@ -35,7 +35,8 @@ pub(crate) struct Queues {
 
 impl Router {
     /// Spawns the workers. A batch fails if its shard does not respond within `timeout`.
-    pub fn start(cluster: &ClusterClient<ShardApi>, timeout: Duration) -> Self {
+    pub fn start(cluster: &Cluster<ShardApi>, timeout: Duration) -> Self {
+        let runtime = cluster.runtime();
         let for_commands = cluster.with_timeout(timeout);
         // The queries of one client are answered in order, and a script must not delay reads.
         let for_scripts = cluster.with_timeout(timeout);
@@ -43,9 +44,9 @@ impl Router {
         let mut shards = Vec::new();
         for number in 0..first_placement.shards.len() {
             shards.push(Queues {
-                writes: Queue::start(Writes::new(for_commands.shard(number)), timeout),
-                reads: Queue::start(Reads(for_commands.shard(number)), timeout),
-                programs: Queue::start(Programs::new(for_scripts.shard(number)), timeout),
+                writes: Queue::start(Writes::new(for_commands.shard(number)), timeout, runtime),
+                reads: Queue::start(Reads(for_commands.shard(number)), timeout, runtime),
+                programs: Queue::start(Programs::new(for_scripts.shard(number)), timeout, runtime),
             });
         }
         Self { cluster: for_commands, first_placement, shards }

@@ -10,6 +10,7 @@ use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use jraft_core::Runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -86,9 +87,9 @@ pub(super) struct Queued<O> {
 }
 
 impl<O: Send + Sync + 'static> Queue<O> {
-    pub(super) fn start(sender: impl Sender<O>, timeout: Duration) -> Self {
+    pub(super) fn start(sender: impl Sender<O>, timeout: Duration, runtime: &Runtime) -> Self {
         let (queue, receiver) = mpsc::unbounded_channel();
-        tokio::spawn(run(sender, Backlog { receiver, waiting: VecDeque::new(), timeout }));
+        tokio::spawn(run(sender, Backlog::new(receiver, timeout), runtime.clone()));
         Self(queue)
     }
 
@@ -106,11 +107,12 @@ impl<O: Send + Sync + 'static> Queue<O> {
     }
 }
 
-async fn run<O>(mut sender: impl Sender<O>, mut backlog: Backlog<O>) {
+async fn run<O>(mut sender: impl Sender<O>, mut backlog: Backlog<O>, runtime: Runtime) {
     let mut costs = Costs::default();
     let mut max_len = MAX_BATCH_LEN;
     let mut failed_attempts = 0;
     let mut is_sorted_by_cost = false;
+    let mut was_responsive = true;
     let mut cleanups = interval(CLEANUP_INTERVAL);
     cleanups.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
@@ -126,6 +128,12 @@ async fn run<O>(mut sender: impl Sender<O>, mut backlog: Backlog<O>) {
                 }
             }
         };
+        // If the shard has not responded, that explains the wait, and the status says why.
+        let had_timeouts = std::mem::take(&mut backlog.has_timeouts);
+        if had_timeouts && was_responsive && result.is_ok() {
+            runtime.record_overload();
+        }
+        was_responsive = result.is_ok();
         let replies = result.unwrap_or_else(|error| vec![error; batch.len()]);
 
         let executed = replies.len();
@@ -159,9 +167,15 @@ struct Backlog<O> {
     receiver: mpsc::UnboundedReceiver<Queued<O>>,
     waiting: VecDeque<Queued<O>>,
     timeout: Duration,
+    /// Whether an operation has waited too long since the last batch.
+    has_timeouts: bool,
 }
 
 impl<O> Backlog<O> {
+    const fn new(receiver: mpsc::UnboundedReceiver<Queued<O>>, timeout: Duration) -> Self {
+        Self { receiver, waiting: VecDeque::new(), timeout, has_timeouts: false }
+    }
+
     fn update(&mut self) {
         self.waiting.extend(std::iter::from_fn(|| self.receiver.try_recv().ok()));
         self.waiting.retain(|queued| !queued.charge.account.is_closed.load(Relaxed));
@@ -213,6 +227,7 @@ impl<O> Backlog<O> {
                     bytes += next.charge.bytes();
                     batch.push(next);
                 } else {
+                    self.has_timeouts = true;
                     next.complete(not_executed("the shard is overloaded, or does not respond"));
                 }
             }
@@ -244,7 +259,7 @@ mod tests {
         let account = Account::new(&Budget::new(1 << 20), 1);
         let (sender, receiver) = mpsc::unbounded_channel();
         let queue = Queue(sender);
-        let mut backlog = Backlog { receiver, waiting: VecDeque::new(), timeout: Duration::MAX };
+        let mut backlog = Backlog::new(receiver, Duration::MAX);
         for _ in 0..arrived {
             drop(queue.push((), account.charge(1)));
         }

@@ -14,6 +14,7 @@ pub(super) fn translate_error(kind: io::ErrorKind, error: &io::Error) -> io::Err
         Some(
             Error::InvalidCertificate(_)
                 | Error::NoCertificatesPresented
+                | Error::InvalidMessage(InvalidMessage::InvalidContentType)
                 | Error::AlertReceived(
                     AlertDescription::UnknownCA
                         | AlertDescription::DecryptError
@@ -25,8 +26,11 @@ pub(super) fn translate_error(kind: io::ErrorKind, error: &io::Error) -> io::Err
                 )
         )
     );
+    // Corruption on an established connection can look like a peer without TLS.
+    let tls_error = error.get_ref().and_then(|error| error.downcast_ref());
+    let in_handshake = !matches!(tls_error, Some(Error::InvalidMessage(_)));
     if is_certificate_error {
-        io::Error::new(kind, RejectedCertificate(describe_error(error)))
+        io::Error::new(kind, RejectedCertificate { reason: describe_error(error), in_handshake })
     } else {
         io::Error::new(kind, describe_error(error))
     }
@@ -34,7 +38,7 @@ pub(super) fn translate_error(kind: io::ErrorKind, error: &io::Error) -> io::Err
 
 /// Returns the error for a certificate that this side rejects after the handshake.
 pub(super) fn certificate_error(reason: String) -> io::Error {
-    io::Error::other(RejectedCertificate(reason))
+    io::Error::other(RejectedCertificate { reason, in_handshake: false })
 }
 
 /// Describes an error from the handshake or from an established connection.

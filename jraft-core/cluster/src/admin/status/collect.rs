@@ -155,7 +155,8 @@ impl ClusterStatus {
         match problem.kind {
             ProblemKind::NoLeader => {
                 let outages = directory.outages();
-                let mut new = self.groups.iter().filter(|it| !outages.contains_key(&it.group));
+                let mut new =
+                    self.groups.iter().filter(|status| !outages.contains_key(&status.group));
                 new.any(|status| problem.groups.binary_search(&status.name).is_ok())
             }
             ProblemKind::NoProgress | ProblemKind::NotReady | ProblemKind::BrokenLink => true,
@@ -274,7 +275,8 @@ impl MachineStatus {
             self.needed_by.push(group.group);
         }
         if self.database_engine.is_none() {
-            let replica = health.members.iter().find(|it| *it.peer.endpoint() == self.address);
+            let replica =
+                health.members.iter().find(|member| *member.peer.endpoint() == self.address);
             self.database_engine = replica.and_then(|replica| replica.database_engine.clone());
         }
     }

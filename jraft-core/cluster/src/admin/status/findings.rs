@@ -76,7 +76,9 @@ pub(super) fn of_silent(address: &Endpoint, error: &Error) -> Finding {
 fn own_fault(Report { address, version, health, .. }: &Report) -> Option<Finding> {
     let finding = |kind| Finding::of_process(kind, address);
     if health.is_low_on_space {
-        let free = health.disk_usage.map(|usage| format_bytes(usage.free_bytes));
+        // A measurement that shows room is from before the disk has filled.
+        let usage = health.disk_usage.filter(|usage| usage.usable_bytes <= usage.data_bytes);
+        let free = usage.map(|usage| format_bytes(usage.free_bytes));
         Some(finding(ProblemKind::LowOnSpace).details(free.map(|free| format!("{free} are free"))))
     } else if let Some(error) = &health.disk_error {
         Some(finding(ProblemKind::DiskUnwritable).detail(error))
@@ -172,10 +174,6 @@ fn of_group(
         );
     }
 
-    // If nothing commits, every member is behind.
-    if findings.iter().any(|finding| finding.kind == ProblemKind::NoProgress) {
-        findings.retain(|finding| finding.kind != ProblemKind::NotReady);
-    }
     for finding in &mut findings {
         // Calls do not depend on the placement group, but repairs do.
         if group == Group::Placement && finding.severity == Verdict::Unavailable {
@@ -269,7 +267,7 @@ pub(super) fn remove_consequences(
     }
     of_groups.retain(|finding| {
         let mut causes = causes.get(&finding.process).into_iter().flatten();
-        !causes.any(|cause| explains(*cause, finding.kind))
+        finding.severity > Verdict::AtRisk || !causes.any(|cause| explains(*cause, finding.kind))
     });
 
     // A replica describes a missing leader by the faults of the others, which are stated already.
