@@ -159,7 +159,7 @@ def slow_calls(cluster):
     cluster.expect("#totals", "Database")
     cluster.screenshot("slow-calls")
 
-    cluster.page.click("#slow-calls a")
+    cluster.page.click("a.shard")
     cluster.processes.stop(2)
     cluster.expect("#problems", "127.0.0.1:25002 is down")
     cluster.expect("#slow-calls", name)

@@ -54,6 +54,7 @@ pub mod health {
     pub use crate::status::format::*;
     pub use crate::status::group::{assess_group, set_problems, unreported_group};
     pub use crate::status::inventory::{Gap, Group, Inventory, Listing, NodeReportExt};
+    pub use crate::status::load::total_load;
     pub use crate::status::overview::{Assessment, assess};
     pub use crate::status::problem::Wording;
     pub use crate::status::process::{DISK_STALL_LIMIT, ProcessReport};

@@ -224,7 +224,7 @@ pub mod status {
     pub(crate) mod format;
     pub(crate) mod group;
     pub(crate) mod inventory;
-    mod load;
+    pub(crate) mod load;
     pub(crate) mod overview;
     pub(crate) mod problem;
     pub(crate) mod process;

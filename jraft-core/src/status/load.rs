@@ -25,7 +25,7 @@ pub struct Load {
     /// The disk space of the database of a `StoredApp`, on one member.
     pub database_bytes: Option<u64>,
     /// The time since a member has sent a backup, if one has since its start. Of several groups,
-    /// this is the longest time.
+    /// this is the longest time, if each has one.
     pub last_backup_age_ms: Option<u64>,
     /// The p99 time from a proposal until its result.
     pub proposal_p99_us: Option<u64>,
@@ -84,22 +84,23 @@ impl Load {
         load.queued = Some(metrics.proposals.queued);
         load
     }
+}
 
-    pub(super) fn total<'a>(loads: impl Iterator<Item = &'a Self> + Clone) -> Self {
-        let max = |read: fn(&Self) -> Option<u64>| loads.clone().filter_map(read).max();
-        let add = |read: fn(&Self) -> Option<u64>| {
-            loads.clone().filter_map(read).reduce(u64::saturating_add)
-        };
-        Self {
-            commits_per_s: sum(loads.clone().map(|load| load.commits_per_s)),
-            reads_per_s: sum(loads.clone().map(|load| load.reads_per_s)),
-            database_bytes: add(|load| load.database_bytes),
-            last_backup_age_ms: max(|load| load.last_backup_age_ms),
-            proposal_p99_us: max(|load| load.proposal_p99_us),
-            fsync_p99_us: max(|load| load.fsync_p99_us),
-            queued: add(|load| load.queued),
-            slow_calls: slowest(loads.clone().flat_map(|load| &load.slow_calls).cloned()),
-        }
+/// Sums up the loads of several groups.
+pub fn total_load<'a>(loads: impl Iterator<Item = &'a Load> + Clone) -> Load {
+    let max = |read: fn(&Load) -> Option<u64>| loads.clone().filter_map(read).max();
+    let add =
+        |read: fn(&Load) -> Option<u64>| loads.clone().filter_map(read).reduce(u64::saturating_add);
+    let have_all_backups = loads.clone().all(|load| load.last_backup_age_ms.is_some());
+    Load {
+        commits_per_s: sum(loads.clone().map(|load| load.commits_per_s)),
+        reads_per_s: sum(loads.clone().map(|load| load.reads_per_s)),
+        database_bytes: add(|load| load.database_bytes),
+        last_backup_age_ms: max(|load| load.last_backup_age_ms).filter(|_| have_all_backups),
+        proposal_p99_us: max(|load| load.proposal_p99_us),
+        fsync_p99_us: max(|load| load.fsync_p99_us),
+        queued: add(|load| load.queued),
+        slow_calls: slowest(loads.clone().flat_map(|load| &load.slow_calls).cloned()),
     }
 }
 

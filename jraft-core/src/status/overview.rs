@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::format::list;
 use super::group::{GroupHealth, assess_group, describe_tolerance};
 use super::inventory::Inventory;
-use super::load::Load;
+use super::load::{Load, total_load};
 use super::problem::{Finding, Problem, Verdict, Wording, label_by_name};
 use super::process::{ProcessHealth, assess_processes};
 use super::protocol::ProtocolState;
@@ -35,7 +35,7 @@ pub struct Overview {
     pub unhealthy_groups: usize,
     /// The number of groups that are unavailable.
     pub unavailable_groups: usize,
-    /// The totals of all groups.
+    /// The totals of all groups, or in a cluster of all shards.
     pub load: Load,
     /// How far an upgrade of the application has come, if that has a version.
     pub app_versions: Option<UpgradeState>,
@@ -228,7 +228,7 @@ impl<'a> Assessment<'a> {
             total_groups: groups.len(),
             unhealthy_groups: count(|verdict| verdict != Verdict::Healthy),
             unavailable_groups: count(|verdict| verdict == Verdict::Unavailable),
-            load: Load::total(groups.iter().map(|group| &group.load)),
+            load: total_load(groups.iter().map(|group| &group.load)),
             app_versions: self.app_versions,
             protocol_versions: self.protocol_versions,
             processes,

@@ -536,6 +536,16 @@ fn busiest_healthy_group_comes_first_and_reads_of_all_members_count() {
 }
 
 #[test]
+fn last_backup_of_several_groups_is_the_oldest_and_needs_one_of_each() {
+    let mut inventory = healthy_inventory();
+    for (name, age_ms) in [("g0", 5), ("g1", 9), ("g2", 5), ("g3", 5)] {
+        assert_eq!(assess(&inventory).load.last_backup_age_ms, None);
+        node(&mut inventory, name, "b:1").activity.last_backup_age_ms = Some(age_ms);
+    }
+    assert_eq!(assess(&inventory).load.last_backup_age_ms, Some(9));
+}
+
+#[test]
 fn failed_migration_is_reported_once_and_makes_group_unhealthy() {
     let mut inventory = healthy_inventory();
     for peer in ["a:1", "b:1", "c:1"] {

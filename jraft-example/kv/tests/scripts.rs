@@ -2,7 +2,6 @@
 
 use std::thread;
 
-use jraft_cluster::admin::{ClusterStatus, ProblemKind};
 use jraft_core::admin::CliService;
 use jraft_core::block_on;
 
@@ -59,20 +58,6 @@ fn hundred_clients_increment_one_key_by_script_beside_plain_writes() {
     let mut sums: Vec<u32> = replies.map(|it| it[1..].parse().expect(&it)).collect();
     sums.sort_unstable();
     assert_eq!(sums, Vec::from_iter(1..=1300));
-}
-
-#[test]
-fn status_names_an_overload_of_the_queue_for_a_shard() {
-    let cluster = Cluster::start(1, &["--timeout-ms=300"]);
-    let script = "EVAL \"for i = 1, 100000 do end return redis.call('set', KEYS[1], 'v')\" 1 k\n";
-    let has_overload = |status: ClusterStatus| status.has_problem(ProblemKind::Overloaded);
-    assert!(!has_overload(block_on(cluster.admin().status()).unwrap()));
-    wait_until("the status names the overload", || {
-        let clients =
-            Vec::from_iter((0..200).map(|_| send_raw(&cluster[0], [script, "QUIT\n"].concat())));
-        let replies = String::from_iter(clients.into_iter().map(read_until_closed));
-        replies.contains(OVERLOADED) && block_on(cluster.admin().status()).is_ok_and(has_overload)
-    });
 }
 
 #[test]

@@ -269,6 +269,34 @@ mod tests {
         start.elapsed()
     }
 
+    /// Takes 30 ms for each batch, and executes its first operation if it responds.
+    struct SlowShard {
+        responds: bool,
+    }
+
+    impl Sender<()> for SlowShard {
+        async fn send(&mut self, _: &[Queued<()>], _: &mut Costs) -> Result<Vec<Reply>, Reply> {
+            tokio::time::sleep(Duration::from_millis(30)).await;
+            if self.responds { Ok(vec![Reply::Ok]) } else { Err(not_executed("no leader")) }
+        }
+    }
+
+    #[tokio::test]
+    async fn long_wait_is_an_overload_only_if_the_shard_responds() {
+        for responds in [true, false] {
+            let log = jraft_test_support::logs::Messages::default();
+            let runtime = Runtime::builder().logger(log.logger()).build().unwrap();
+            let account = Account::new(&Budget::new(1 << 20), 1);
+            let queue = Queue::start(SlowShard { responds }, Duration::from_millis(20), &runtime);
+            // The later operations of a batch wait too long, and the next call starts a batch.
+            for _ in 0..3 {
+                let mut responses = [(); 3].map(|()| queue.push((), account.charge(1)));
+                futures_util::future::join_all(responses.iter_mut().map(reply)).await;
+            }
+            assert_eq!(log.containing("overloaded").len(), usize::from(responds));
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn worker_waits_only_for_a_short_batch_of_many_clients() {
         assert_eq!(linger_time(20, 19).await, LINGER_TIME);

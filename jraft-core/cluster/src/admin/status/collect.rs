@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use jraft_core::GroupId;
 use jraft_core::env::BoxFuture;
-use jraft_core::internal::health::{Assessment, Inventory, Wording, protocol_state, upgrade_state};
+use jraft_core::internal::health::{
+    Assessment, Inventory, Wording, protocol_state, total_load, upgrade_state,
+};
 use jraft_core::members::Endpoint;
 use jraft_core::status::{Finding, GroupHealth, Overview, Problem, ProblemKind, Verdict};
 
@@ -97,7 +99,10 @@ impl ClusterStatus {
             status.groups.push(group);
             healths.push(health);
         }
+        // The first group is the placement, whose load is the cluster's own.
+        let load = total_load(healths.iter().skip(1).map(|shard| &shard.load));
         let mut overview = overview(survey, &space, healths, of_machines);
+        overview.load = load;
         let room_warning = warnings::spare_room_warning(survey, &space);
         status.has_spare_room =
             room_warning.is_none() && !overview.has_problem(ProblemKind::NoRoom);
