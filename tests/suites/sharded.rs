@@ -128,10 +128,10 @@ impl Site {
         (process.wait().success(), process.stdout())
     }
 
-    /// Runs `jraft-admin cluster`, and returns its exit status and its JSON.
+    /// Runs `status` or a command of `jraft-admin cluster`, and returns its exit status and its JSON.
     fn try_admin(&self, command: &str) -> (i32, Value) {
-        let wait = if command == "status" { "" } else { " --wait=120" };
-        let line = format!("{} --json{wait} cluster {command}", self.seeds());
+        let prefix = if command == "status" { "" } else { " --wait=120 cluster" };
+        let line = format!("{} --json{prefix} {command}", self.seeds());
         let output = run("jraft-admin", &Vec::from_iter(line.split(' ')));
         (output.status.code().unwrap(), serde_json::from_slice(&output.stdout).unwrap())
     }
@@ -378,7 +378,7 @@ fn restores_intact_backup_on_other_machines() {
         site.start(index);
     }
     site.wait_for_status(|status| kinds(status) == ["no_leader", "no_data"]);
-    site.assert_rejected("status", "no quorum");
+    site.assert_rejected("status", "no leader");
     site.assert_rejected("status", "lost for good");
     site.assert_rejected("init --shards=4", "exists already");
     site.assert_rejected("recover --yes", r#""missing":[{"shard""#);
@@ -408,7 +408,9 @@ fn log_has_one_line_for_each_event() {
     expect_line(&mut site, 1, "was drained");
 
     let log = site.machines[0].process.as_ref().unwrap().stdout();
-    assert!(log.lines().count() < 24, "{log}");
+    // On a busy host, the calls of the application are slow too, which is no event of the cluster.
+    let is_event = |line: &&str| !line.contains("slow read") && !line.contains("slow command");
+    assert!(log.lines().filter(is_event).count() < 24, "{log}");
     assert!(log.lines().all(|line| line.starts_with("20") && line.contains("Z jraft ")), "{log}");
 }
 
@@ -431,8 +433,7 @@ fn clusters_that_share_address_stay_apart() {
     let (mut old, mut new) = (Site::new(&[""; 2]), Site::new(&[""]));
     old.admin("init --shards=1 --machines=2");
     new.admin("init --shards=1 --machines=1");
-    let output =
-        run("jraft-admin", &[&format!("{},{}", old.seeds(), new.seeds()), "cluster", "status"]);
+    let output = run("jraft-admin", &[&format!("{},{}", old.seeds(), new.seeds()), "status"]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("different clusters"), "{output:?}");
 
     // The old cluster contacts an empty machine, whose own seed is down.

@@ -60,7 +60,7 @@ fn stuck_state_machines_disturb_no_other_group() {
         RaftGroupService::builder(format!("g{group}"), addresses[process].as_str())
             .initial_conf(addresses.join(","))
             .runtime(&runtimes[process])
-            .data_dir(dir.path().join(process.to_string()))
+            .shared_data_dir(dir.path().join(process.to_string()))
             .configure(|options| {
                 // The load of a busy machine must cause neither an election nor a timeout.
                 options.election_timeout_ms = 10_000;

@@ -442,8 +442,9 @@ The first line is the verdict:
 It starts with `Incomplete` if the known groups are healthy, but an address in PEERS does not respond.
 With `--wait`, the command waits until all is healthy and no upgrade is in progress.
 
-For a sharded cluster, the problems and the machines follow, and `--group 3` shows the replicas of
-shard 3. Otherwise the members of the group follow, or the processes of several groups.
+Each problem follows, with what to do about it. Then come the members of one group, the processes of
+several, or the machines of a cluster, and the slowest recent calls. In a cluster, `--group 3` shows
+the replicas of shard 3. `--json` has the same fields for all of them.
 
 The status page and the metrics show the same verdict. To pace a rolling restart, use `can-restart`.";
 

@@ -7,6 +7,7 @@ use jraft_core::admin::CliService;
 use jraft_core::client::{Api, Client};
 use jraft_core::memory::Network;
 use jraft_core::status::{CallKind, SlowCall};
+use jraft_core::status::{Check, ProblemKind};
 use jraft_core::store::Location;
 use jraft_core::{ApplyContext, ApplyError, Error, RaftGroupService, Runtime, StoredApp, block_on};
 use jraft_db::rows::Rows;
@@ -234,14 +235,25 @@ fn errors_of_sqlite_have_no_result_code() {
     assert_eq!(error.status().message(), "the query has failed: no such table: missing");
 }
 
-/// Blocks a command with `fault`, until the log has a line with `message`.
-fn assert_stuck_commit_is_logged(fault: &str, message: &str) {
+/// Blocks a command with `fault`, until the log has a line with `message`. The report must then name
+/// `activity` as the reason for the lag, and have these `kinds` of faults.
+fn assert_stuck_commit_is_logged(
+    fault: &str,
+    message: &str,
+    activity: &str,
+    kinds: &[ProblemKind],
+) {
     let member = Member::start(Notes::<Faulty<Rows>>::default());
     member.propose(notes::put("first", 1)).unwrap();
     let file = member.dir.path().join("member").with_extension(fault);
     fs::write(&file, "").unwrap();
     let proposal = member.service.handle().propose(notes::put("second", 2));
     let line = member.wait_for_line("commands wait");
+    wait_until(|| {
+        let report = member.service.node().report();
+        report.failed_checks.get(&Check::Log).is_some_and(|lag| lag.ends_with(activity))
+            && report.faults.iter().map(|fault| &fault.kind).eq(kinds)
+    });
     fs::remove_file(file).unwrap();
     block_on(proposal).unwrap();
     assert!(line.starts_with(message) && !line.contains("on_apply"), "{line}");
@@ -249,12 +261,15 @@ fn assert_stuck_commit_is_logged(fault: &str, message: &str) {
 
 #[test]
 fn wait_for_disk_space_is_logged_as_such() {
-    assert_stuck_commit_is_logged("no_room", "the disk of the database is full");
+    let message = "the disk of the database is full";
+    let kinds = [ProblemKind::DiskUnwritable];
+    assert_stuck_commit_is_logged("no_room", message, "a wait for disk space", &kinds);
 }
 
 #[test]
 fn long_write_to_database_is_logged_as_such() {
-    assert_stuck_commit_is_logged("slow", "the database is still storing writes");
+    let message = "the database is still storing writes";
+    assert_stuck_commit_is_logged("slow", message, "a write to its database", &[]);
 }
 
 #[test]

@@ -228,13 +228,13 @@ class Cluster(Servers):
         return command
 
     def admin(self, *arguments):
-        """Returns the JSON of `jraft-admin cluster`, or None if the command fails."""
+        """Returns the JSON of `jraft-admin`, or None if the command fails."""
         command = [self.program.with_name("jraft-admin"), addresses(self.peer_ports), "--json"]
-        result = subprocess.run([*command, "cluster", *arguments], capture_output=True)
+        result = subprocess.run([*command, *arguments], capture_output=True)
         return json.loads(result.stdout) if result.returncode == 0 else None
 
     def create(self):
-        if not self.admin("init", "--shards", str(self.shards)):
+        if not self.admin("cluster", "init", "--shards", str(self.shards)):
             raise Failure("`cluster init` failed")
 
     def are_replicas_ready(self):

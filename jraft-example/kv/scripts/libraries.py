@@ -76,7 +76,7 @@ LIBRARIES = {
 
 def leader(cluster):
     """Returns the index of the machine that leads shard 0."""
-    groups = (cluster.admin("status") or {}).get("groups", [])
+    groups = (cluster.admin("status") or {}).get("cluster", {}).get("groups", [])
     for group in groups:
         if group["group"] == {"shard": 0} and group["leader"]:
             return cluster.peer_ports.index(int(group["leader"].split(":")[1]))

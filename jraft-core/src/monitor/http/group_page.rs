@@ -53,7 +53,7 @@ fn member_table(members: &[MemberHealth]) -> Markup {
                 th scope="col" { "Member" }
                 th scope="col" { "Role" }
                 th.number scope="col" { "Lag (entries)" }
-                th.number scope="col" { "Last contact" }
+                th.number.wide scope="col" { "Last contact" }
                 th.number.wide scope="col" { "Round trip" }
                 th.number.wide scope="col" { "Fsync p99" }
                 th.wide scope="col" { "Version" }
@@ -82,7 +82,7 @@ fn member_row(member: &MemberHealth) -> Markup {
             th scope="row" { (member.peer) }
             td { (symbol) " " (member.label()) }
             td.number { (member.describe_lag(format_count).unwrap_or_default()) }
-            td.number { @if let Some(time) = last_contact { (format_duration(time)) " ago" } }
+            td.number.wide { @if let Some(time) = last_contact { (format_duration(time)) " ago" } }
             td.number.wide { (micros(round_trip)) }
             td.number.wide { (micros(member.fsync_p99_us)) }
             td.wide { (member.version.as_deref().unwrap_or_default()) }
