@@ -81,7 +81,7 @@ class FaultyCluster(cluster.Cluster):
     def drain(self):
         index = self.victim()
         if not self.admin(
-            "drain", f"127.0.0.1:{self.peer_ports[index]}", f"--wait={RECOVERY_SECONDS}"
+            "cluster", "drain", f"127.0.0.1:{self.peer_ports[index]}", f"--wait={RECOVERY_SECONDS}"
         ):
             raise Failure(f"cannot drain machine {index}")
         if self.processes[index].wait(RECOVERY_SECONDS) != 0:
