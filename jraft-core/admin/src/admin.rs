@@ -59,7 +59,7 @@ pub(crate) struct Admin {
 impl Admin {
     /// Returns the handle of the sharded cluster at PEERS, without contacting it.
     pub(crate) fn cluster(&self) -> Result<jraft_cluster::admin::Admin, Failure> {
-        let seeds = list(&endpoints(&self.peers));
+        let seeds = list(endpoints(&self.peers));
         Ok(jraft_cluster::admin::Admin::new(&self.runtime, &seeds)?.timeout(self.timeout))
     }
 

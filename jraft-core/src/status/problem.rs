@@ -150,7 +150,7 @@ impl Wording<'_> {
             let groups = sorted_once(findings.iter().filter_map(|finding| finding.group.clone()));
             let row = Advice::of(kind);
             let advice = (row.without_quorum.filter(|_| lacks_quorum))
-                .or(row.in_cluster.filter(|_| self.is_cluster));
+                .or_else(|| row.in_cluster.filter(|_| self.is_cluster));
             problems.push(Problem {
                 kind,
                 severity: findings.iter().map(|finding| finding.severity).max().unwrap_or_default(),

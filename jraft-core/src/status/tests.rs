@@ -148,7 +148,7 @@ fn process_that_denies_access_is_not_called_down() {
         let overview = assess(&inventory);
         assert_eq!((overview.verdict, kinds(&inventory)), (Verdict::Unavailable, vec![kind]));
         assert!(overview.summary.starts_with(summary), "{}", overview.summary);
-        assert_eq!(overview.restart_problems(None), [overview.summary.clone()]);
+        assert_eq!(overview.restart_problems(None), [&*overview.summary]);
     }
 }
 
