@@ -98,9 +98,11 @@ fn garbage_closes_only_its_own_connection() {
             for bytes in cases {
                 let mut raw_client = server.connect_raw().await;
                 raw_client.send(&bytes).await;
-                // The valid frame before the garbage still gets a response.
+                // The valid frame before the garbage still gets a response. So does a TLS client,
+                // which then knows that the port has no TLS.
                 let response = raw_client.frame().await;
-                assert_eq!(response.is_some(), bytes.starts_with(&ping(1)), "{bytes:02x?}");
+                let is_answered = bytes.starts_with(&ping(1)) || bytes[0] == 0x16;
+                assert_eq!(response.is_some(), is_answered, "{bytes:02x?}");
                 assert_eq!(raw_client.frame().await, None, "{bytes:02x?}");
             }
         }
@@ -434,6 +436,7 @@ fn logs_foreign_protocols_with_rate_limit() {
         wait_ms(1500).await;
         let mut raw_client = RawClient::new(net.connect(&endpoint).await.unwrap());
         raw_client.send(&[0x16, 3, 1]).await;
+        assert!(raw_client.frame().await.is_some());
         assert_eq!(raw_client.frame().await, None);
         let mut warnings = Vec::new();
         while let Ok(line) = log_lines.try_recv() {

@@ -128,7 +128,7 @@ impl Site {
         (process.wait().success(), process.stdout())
     }
 
-    /// Runs `status` or a command of `jraft-admin cluster`, and returns its exit status and its JSON.
+    /// Runs `status` or a command of `jraft-admin cluster`. Returns its exit status and its JSON.
     fn try_admin(&self, command: &str) -> (i32, Value) {
         let prefix = if command == "status" { "" } else { " --wait=120 cluster" };
         let line = format!("{} --json{prefix} {command}", self.seeds());

@@ -208,7 +208,6 @@ fn invalid_framing_closes_only_that_connection() {
     let response = [&[1, 0, 0, 2, 1, 0, 0, 0, 7, 1][..], &[0; 10]].concat();
     for (label, bytes) in [
         ("an HTTP request", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec()),
-        ("a TLS hello", vec![0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3, 1, 2, 3, 4]),
         ("an SSH banner", b"SSH-2.0-OpenSSH_9.6\r\n".to_vec()),
         ("a content length of -1", with_content_length(-1)),
         ("a content length of 2^31-1", with_content_length(i32::MAX)),
@@ -222,6 +221,13 @@ fn invalid_framing_closes_only_that_connection() {
     ] {
         fixture.assert_reaction(label, &bytes, &Expect::Closed);
     }
+
+    // One bolt frame shows a TLS client that the port has no TLS.
+    let mut connection = fixture.connect(0);
+    connection.send(&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3, 1, 2, 3, 4]);
+    assert!(matches!(connection.read_frame(), ReadOutcome::Frame(_)));
+    assert!(matches!(connection.read_frame(), ReadOutcome::Closed));
+    fixture.assert_healthy("a TLS hello");
     fixture.check_and_shut_down();
 }
 

@@ -235,8 +235,8 @@ fn errors_of_sqlite_have_no_result_code() {
     assert_eq!(error.status().message(), "the query has failed: no such table: missing");
 }
 
-/// Blocks a command with `fault`, until the log has a line with `message`. The report must then name
-/// `activity` as the reason for the lag, and have these `kinds` of faults.
+/// Blocks a command with `fault`, until the log has a line with `message`. The report must then
+/// name `activity` as the reason for the lag, and have these `kinds` of faults.
 fn assert_stuck_commit_is_logged(
     fault: &str,
     message: &str,

@@ -12,6 +12,8 @@ use super::format::list;
 
 /// The number of details that a problem lists: one for each member of a large group.
 const MAX_DETAILS: usize = 5;
+/// The number of processes or groups that one detail names. Thousands of groups can share it.
+const MAX_NAMED_SOURCES: usize = 2;
 
 /// The health of a group or of a cluster. A worse verdict compares as greater.
 ///
@@ -192,10 +194,11 @@ impl Wording<'_> {
             }
         }
         let describe = |(detail, sources): (&String, BTreeSet<String>)| {
-            if sources == all_sources {
-                detail.clone()
-            } else {
-                format!("{}: {detail}", list(sources))
+            let named = list(sources.iter().take(MAX_NAMED_SOURCES));
+            match sources.len().saturating_sub(MAX_NAMED_SOURCES) {
+                _ if sources == all_sources => detail.clone(),
+                0 => format!("{named}: {detail}"),
+                more => format!("{named} and {more} more: {detail}"),
             }
         };
         lines.into_iter().map(describe).collect()

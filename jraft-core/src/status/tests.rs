@@ -226,6 +226,13 @@ fn details_name_their_process_unless_all_have_them() {
     assert_eq!(problems(&inventory), ["b:1, c:1 are not ready in groups g0, g1: x"]);
     node(&mut inventory, "g1", "c:1").failed_checks.insert(Check::Votes, "z".to_owned());
     assert_eq!(assess(&inventory).problems[0].details, ["b:1: x", "c:1: z"]);
+
+    let mut inventory = healthy_inventory();
+    for (name, detail) in [("g0", "x"), ("g1", "x"), ("g2", "x"), ("g3", "y")] {
+        node(&mut inventory, name, "a:1").faults.push(Fault::new(ProblemKind::AppFailure, detail));
+    }
+    let details = ["group g0, group g1 and 1 more: x", "group g3: y"];
+    assert_eq!(assess(&inventory).problems[0].details, details);
 }
 
 #[test]

@@ -20,9 +20,6 @@ use crate::bolt::{FixedHeader, FrameKind};
 use crate::io::{Authenticated, Stream};
 use crate::stream_io::{read_some, write_loop};
 
-/// The response to a TLS handshake, which the client recognizes as no TLS record.
-const NO_TLS: &[u8] = b"TLS is not enabled on this port\n";
-
 impl Connection {
     /// Serves the connection until it ends.
     ///
@@ -155,10 +152,9 @@ impl Connection {
                             &reason,
                         );
                         if is_tls_handshake(&frames.buffer) {
-                            // A silent close would look like a process that has crashed.
-                            self.with_state(|state| {
-                                state.out_queue.tail().extend_from_slice(NO_TLS)
-                            });
+                            // Any bolt frame shows the client that the port has no TLS. A silent
+                            // close would look like a process that has crashed.
+                            self.handle_input(Input::Heartbeat { id: 0 });
                         }
                         return reason;
                     }
