@@ -72,7 +72,8 @@ fn log_hash_check_identifies_divergent_member() {
         }
         let find_divergence = || {
             let reports = [&a, &b].map(|service| service.node().report());
-            let mut faults = reports.iter().flat_map(|it| it.faults_of(ProblemKind::Diverged));
+            let mut faults =
+                reports.iter().flat_map(|report| report.faults_of(ProblemKind::Diverged));
             faults.next().map(ToString::to_string)
         };
         // So far, `c` has applied the correct entries, which it still had in memory. Only after a

@@ -149,7 +149,8 @@ fn initial_member_with_other_start_method_reports_it_and_can_be_restarted() {
             let right = start(builder(1 - wrong_member), "start_app").await.unwrap();
             let wrong = start(builder(wrong_member), "start").await.unwrap();
             sleep_ms(5000).await;
-            let warnings = format!("{:?}", [&right, &wrong].map(|it| it.0.report().faults));
+            let faults = [&right, &wrong].map(|started| started.0.report().faults);
+            let warnings = format!("{faults:?}");
             assert!(warnings.contains("the group was started with"), "{warnings}");
             wrong.1.await;
             let restarted = start(builder(wrong_member), "start_app").await.unwrap();

@@ -201,7 +201,7 @@ fn kinds(status: &Value) -> Vec<&str> {
 }
 
 fn is_moving(status: &Value) -> bool {
-    list(&status["cluster"]["groups"]).iter().any(|it| !list(&it["joining"]).is_empty())
+    list(&status["cluster"]["groups"]).iter().any(|group| !list(&group["joining"]).is_empty())
 }
 
 /// Threads that pay 1 from `cash` to many accounts, and panic on any error.
@@ -254,12 +254,13 @@ fn cluster_grows_loses_zone_and_shrinks_without_client_errors() {
     site.admin("init --shards=12");
     let load = Load::start(site.connect(0));
     ["a", "b", "c"].into_iter().for_each(|zone| site.add_blocked(zone));
-    let status = site
-        .wait_for_status(|it| is_moving(it) && it["cluster"]["groups"][0]["leader"].is_string());
+    let status = site.wait_for_status(|status| {
+        is_moving(status) && status["cluster"]["groups"][0]["leader"].is_string()
+    });
     let leader = site
         .machines
         .iter()
-        .position(|it| status["cluster"]["groups"][0]["leader"] == it.raft)
+        .position(|machine| status["cluster"]["groups"][0]["leader"] == machine.raft)
         .unwrap();
     site.kill(leader);
     (3..6).for_each(|index| site.unblock(index));

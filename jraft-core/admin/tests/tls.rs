@@ -44,7 +44,8 @@ fn missing_or_foreign_certificate_is_named_without_waiting_for_a_leader() {
     drop(foreign.issue("m0"));
     let path = |certificates: &Certificates, file| certificates.path("m0").join(file);
     let both_cas = path(&foreign, "both.pem");
-    let cas = [&certificates, &foreign].map(|it| std::fs::read(path(it, "ca.pem")).unwrap());
+    let read_ca = |issuer| std::fs::read(path(issuer, "ca.pem")).unwrap();
+    let cas = [&certificates, &foreign].map(read_ca);
     std::fs::write(&both_cas, cas.concat()).unwrap();
     let trusting = |ca| {
         let files = [path(&foreign, "own.pem"), path(&foreign, "own.key"), ca];

@@ -110,7 +110,7 @@ pub enum Membership {
     OtherGroup,
 }
 
-/// What a node does, as far as the observer can tell.
+/// A node's role according to its report, or the reason why there is no report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]

@@ -137,7 +137,10 @@ impl Case {
     pub(super) fn database_problems(&self) -> Vec<String> {
         let nodes = self.running.iter().flat_map(|running| running.runtime.nodes());
         let faults = nodes.flat_map(|node| node.report().faults);
-        faults.filter(|fault| fault.kind == ProblemKind::Database).map(|it| it.detail).collect()
+        faults
+            .filter(|fault| fault.kind == ProblemKind::Database)
+            .map(|fault| fault.detail)
+            .collect()
     }
 
     /// Checks that every running member has the known data, and that a retry changes nothing.

@@ -290,7 +290,8 @@ fn periodic_hash_check_reports_divergence() {
             host.runtime.env().sleep(Duration::from_millis(20)).await;
         }
         let mut reports = members.iter().map(|member| member.node().report());
-        let has_diverged = reports.any(|it| it.has_fault(crate::status::ProblemKind::Diverged));
+        let has_diverged =
+            reports.any(|report| report.has_fault(crate::status::ProblemKind::Diverged));
         assert!(has_diverged, "the leader must report the divergence");
         host.runtime.shutdown().await.unwrap();
     });
