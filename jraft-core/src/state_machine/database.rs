@@ -160,6 +160,8 @@ pub struct EvaluationContext {
     pub entry: ApplyContext,
     /// The protocol version that the log records at the entry.
     pub protocol_version: u32,
+    /// Whether some member may have another version of the database library.
+    pub has_mixed_engines: bool,
     /// A random value.
     pub seed: u128,
     /// The maximum total size of the writes and the reply.

@@ -32,7 +32,7 @@ use crate::reason::Reason;
 /// such a format only from the index at which the log records its version.
 ///
 /// `docs/reference/formats.md` says what each version adds.
-pub const PROTOCOL_VERSION: u32 = 2;
+pub const PROTOCOL_VERSION: u32 = 3;
 /// The version that every build of this library supports.
 pub const FIRST_PROTOCOL_VERSION: u32 = 1;
 

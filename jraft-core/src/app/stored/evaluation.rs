@@ -285,6 +285,7 @@ fn command_call(context: &EvaluationContext, writes: &[u8]) -> Call {
     Call {
         kind: CallKind::Command,
         protocol_version: context.protocol_version,
+        has_mixed_engines: context.has_mixed_engines,
         time: context.entry.time,
         seed: context.seed,
         max_bytes: context.max_bytes.saturating_sub(reserved),
@@ -307,6 +308,7 @@ fn migrate<A: StoredApp>(
         let call = Call {
             kind: CallKind::Migration,
             protocol_version: context.protocol_version,
+            has_mixed_engines: context.has_mixed_engines,
             time: context.entry.time,
             seed: context.seed.wrapping_add(u128::from(version) << 64),
             max_bytes: context.max_bytes.saturating_sub(writes.len() + RECORDING_OVERHEAD_BYTES),
@@ -337,6 +339,7 @@ pub(super) fn convert<A: StoredApp>(
     let context = EvaluationContext {
         entry: *entry,
         protocol_version,
+        has_mixed_engines: false,
         seed: 0,
         max_bytes: usize::MAX,
         timeout: Duration::MAX,

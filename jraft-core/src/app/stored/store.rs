@@ -123,8 +123,10 @@ pub trait Store: Send + Sync + 'static {
     /// A leader may go on to record calls in the same transaction, which must see these writes.
     ///
     /// # Errors
-    /// Fails on an I/O error, or if `writes` is malformed or has another effect than on the leader.
-    /// The library then drops the transaction.
+    /// Fails on an I/O error, or if `writes` is malformed. The library then drops the transaction.
+    ///
+    /// Return [`io::ErrorKind::InvalidInput`] if `writes` has another effect than on the leader.
+    /// The member then halts, until the library has replaced its data with the leader's.
     fn replay(&self, transaction: &Self::Transaction, writes: &[u8]) -> io::Result<()>;
 
     /// Commits `transaction`, and atomically replaces the header.
@@ -336,6 +338,9 @@ pub struct Call {
     /// The protocol version of jraft that all members support. A store that writes for more than
     /// one build uses a new encoding only from the version that has introduced it.
     pub protocol_version: u32,
+    /// Whether some member may have another [engine](Store::engine) than this one. A store whose
+    /// replay computes values should then record enough to notice a different result.
+    pub has_mixed_engines: bool,
     /// What the database reports as the current time, also in the replay.
     pub time: GroupTime,
     /// Seeds the random numbers that the database generates, also in the replay.
@@ -354,6 +359,7 @@ impl Call {
         Self {
             kind,
             protocol_version: PROTOCOL_VERSION,
+            has_mixed_engines: false,
             time: GroupTime(0),
             seed: 0,
             max_bytes: usize::MAX,

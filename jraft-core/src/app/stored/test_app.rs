@@ -152,6 +152,7 @@ impl<A: StoredApp> TestApp<A> {
         entry.id.index = entry.id.index.next();
         EvaluationContext {
             protocol_version: PROTOCOL_VERSION,
+            has_mixed_engines: false,
             entry,
             seed: entry.id.index.0.into(),
             max_bytes: options.runtime.frame_limit() / 2,
