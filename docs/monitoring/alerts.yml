@@ -58,6 +58,13 @@ groups:
       summary: "The state machines of group {{ $labels.group }} have diverged: clients get inconsistent results."
       description: "`jraft-admin PEERS -g {{ $labels.group }} status` identifies the member. See the entry for JraftStateDiverged in docs/tasks/troubleshooting.md."
 
+  - alert: JraftNotDeterministic
+    expr: jraft_not_deterministic == 1
+    labels: {severity: ticket}
+    annotations:
+      summary: "A member of group {{ $labels.group }} has computed another state or reply than the others."
+      description: "A repair does not remove the cause. See the entry for JraftNotDeterministic in docs/tasks/troubleshooting.md."
+
   - alert: JraftMemberLostData
     expr: jraft_lost_data == 1
     for: 5m  # a repair usually takes seconds

@@ -100,6 +100,18 @@ tests:
     eval_time: 6m
     exp_samples: [{labels: '{alertname="JraftStateDiverged"}', value: 1}]
 
+- name: a diverged member is repaired
+  interval: 30s
+  input_series:
+  - {series: 'jraft_not_deterministic{group="orders",node="a"}', values: '0x10 1x10'}
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 4m
+    exp_samples: []
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 6m
+    exp_samples: [{labels: '{alertname="JraftNotDeterministic"}', value: 1}]
+
 - name: one member is repaired quickly after data loss, another is not
   interval: 30s
   input_series:

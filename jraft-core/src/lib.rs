@@ -308,8 +308,8 @@ pub mod sim {
     };
     pub use crate::node::{Inspector, NodeView, PeerProgress, copy_state};
     pub use crate::state_machine::{
-        Database, EntryWrites, Evaluation, EvaluationContext, ForwardingStateMachine, PendingSync,
-        Position, RoundEvaluator,
+        CheckDepth, Database, EntryWrites, Evaluation, EvaluationContext, ForwardingStateMachine,
+        PendingSync, Position, RoundEvaluator, Shapes,
     };
     #[doc(inline)]
     pub use jraft_spi::sim::*;

@@ -35,7 +35,7 @@ const REPORT: MemberReport = MemberReport {
     lost_checkpoint: Some(LogIndex(4000)),
     fitness: Some(Fitness { unreachable_voters: 0b101, quorum_round_trip_ms: 80, write_ms: 7 }),
     is_quarantined: true,
-    is_corrupt: true,
+    needs_repair: true,
 };
 
 /// Returns the encoded content of a request with these versions, and the versions decoded from it.
@@ -191,7 +191,7 @@ fn clamps_out_of_range_values() {
         is_low_on_space: false,
         fitness: None,
         is_quarantined: false,
-        is_corrupt: false,
+        needs_repair: false,
         lost_checkpoint: None,
     };
     let (_, decoded) = round_trip_response(extreme_report);

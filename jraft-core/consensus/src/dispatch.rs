@@ -85,9 +85,10 @@ impl NodeState {
             Event::ExportFailed(status) => self.on_export_failed(status, step),
 
             Event::Halted(halted) => self.on_halted(halted, step),
+            Event::StateDiffers(halted, evidence) => self.on_state_differs(halted, evidence, step),
             Event::DatabaseCorrupt(description) => self.on_database_corrupt(description, step),
             Event::DatabaseChecked(term, result) => self.on_database_checked(term, result, step),
-            Event::DatabaseReplaced => self.on_database_replaced(),
+            Event::StateReplaced => self.on_state_replaced(step),
             Event::Applied(applied_hash) => self.health.applied_hashes.add(applied_hash),
             Event::StuckCall(call, blocker) => self.on_stuck_call(call, blocker, step),
             Event::CallReturned => self.health.fsm.on_call_returned(),
@@ -203,6 +204,7 @@ impl NodeState {
 
         self.advance_reads(step);
         self.advance_transfer(step);
+        self.set_state_aside_if_due(step);
         self.check_compaction(applied, step);
         self.release_memory(applied);
         self.update_progress(applied, step.now);

@@ -24,6 +24,7 @@ use super::log::{EntrySlice, EntrySlices};
 use super::log_event::LogEvent;
 use super::reason::Reason;
 use crate::completion::{AcceptedTask, ProposedTask, Reader};
+use crate::node_status::Halted;
 use crate::setup::Timing;
 
 /// The reply channel of a request. Replying on it or dropping it runs transport code, which must
@@ -151,6 +152,8 @@ pub enum Effect {
     /// Reads the whole database of the leader of this term. Completes with
     /// `Event::DatabaseChecked`.
     CheckDatabase(Term),
+    /// Has the state machine do its part in the repair of a diverged state.
+    Repair(RepairStep),
     /// Cancels a download, or a save that still waits for a slot. A save that has started
     /// continues.
     CancelSnapshot(JobId),
@@ -259,6 +262,7 @@ impl Effect {
             | Self::LoadSnapshot(_)
             | Self::ImportDatabase(_)
             | Self::CheckDatabase(_)
+            | Self::Repair(_)
             | Self::CancelSnapshot(_)
             | Self::Snapshot(..) => ("before snapshot effect", "after snapshot effect"),
             Self::RespondSnapshot { .. } => ("before respond snapshot", "after respond snapshot"),
@@ -278,6 +282,17 @@ impl Effect {
             Self::LogEvent(..) => ("before log event", "after log event"),
         }
     }
+}
+
+/// The part of the state machine in the [repair](crate::recovery::diverged_state) of its state.
+#[derive(Debug)]
+pub enum RepairStep {
+    /// Halts, because the state hash differs. Completes with `Event::StateDiffers`.
+    Halt(Halted),
+    /// Keeps a copy of the state. Completes with [`SnapshotEvent::SetAside`].
+    SetAside(JobId),
+    /// Lets the next snapshot from the leader end the halt.
+    AllowLoad,
 }
 
 /// A state machine callback, invoked between batches of entries.
@@ -419,6 +434,8 @@ pub enum SnapshotEvent {
     },
     /// The state machine has loaded the latest snapshot.
     Loaded,
+    /// The job has copied a diverged state, or has failed to.
+    SetAside(Result<(), Status>),
     /// The job failed. Existing snapshots are unaffected.
     Failed(Status),
 }

@@ -27,6 +27,7 @@ use super::membership::join::JoinProgress;
 use super::snapshot::SnapshotPurpose;
 use super::snapshot::activity::SaveActivity;
 use crate::node_status::Halted;
+use crate::recovery::diverged_state::Evidence;
 use crate::setup::Timing;
 
 /// An input that the node driver handles in its next step.
@@ -125,12 +126,14 @@ pub enum Event {
     // The state machine.
     /// The state machine has failed to apply an entry, and applies no more until a restart.
     Halted(Halted),
+    /// The state machine has halted because its state differs from the group's.
+    StateDiffers(Halted, Evidence),
     /// The database has the bad page that this describes.
     DatabaseCorrupt(String),
     /// Completes `Effect::CheckDatabase`.
     DatabaseChecked(Term, Result<(), Status>),
-    /// The state machine has loaded a snapshot into its database, and runs even if it had halted.
-    DatabaseReplaced,
+    /// The state machine has loaded a snapshot into its database or after a halt, and runs.
+    StateReplaced,
     /// The state machine worker reports a running hash of the applied entries. The leader compares
     /// the members' hashes to detect diverging logs.
     Applied(AppliedHash),

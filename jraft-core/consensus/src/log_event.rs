@@ -171,12 +171,17 @@ pub enum LogEvent {
         .0.reason.message()
     )]
     Halted(Halted),
-    /// The state machine halted while its database is corrupt.
+    /// The state machine halted, and its database is corrupt or its state has diverged.
     #[error(
         "{}. Until it is repaired, this member still votes and stores entries, but serves no reads",
         .0.reason.message()
     )]
     HaltedUntilRepair(Halted),
+    #[error(
+        "replaced the state that had diverged at entry {0} with the leader's, and kept a copy. See \
+         docs/tasks/divergence.md#finding-the-cause"
+    )]
+    StateRepaired(LogIndex),
     #[error("the database is corrupt: {0}. {CORRUPTION_ADVICE}")]
     DatabaseCorrupt(String),
     #[error("{0} {1}. See docs/tasks/divergence.md#state-divergence")]

@@ -56,6 +56,8 @@ impl NodeState {
             self.commit_as_follower(checkpoints.committed_at_start, step);
         }
 
+        self.halt_if_state_diverged(step);
+
         // Stay inactive if, before the restart, a leader sent an entry that conflicts with one that
         // this node had committed.
         if self.report_if_log_diverged(step) {
@@ -158,7 +160,7 @@ impl NodeState {
     /// Clears the known leader. Notifies the state machine if this node was following it.
     pub(super) fn forget_leader(&mut self, reason: &Reason, step: &mut Step) {
         self.reject_reads(reason, step);
-        self.set_repair_offered(false);
+        self.set_repair_offered(false, step.now);
         let Some(leader) = self.leader.take() else { return };
         if self.role.is_leader_like() {
             return;

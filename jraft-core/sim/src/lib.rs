@@ -115,6 +115,8 @@
 // The API for applications.
 mod adapters;
 mod cluster;
+#[cfg(test)]
+mod divergence;
 mod failure;
 mod file;
 #[cfg(test)]

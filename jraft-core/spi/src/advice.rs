@@ -35,12 +35,16 @@ impl Advice {
         match kind {
             ProblemKind::SplitBrain => SPLIT_BRAIN,
             ProblemKind::Diverged => DIVERGED,
+            ProblemKind::RepliesDiffer => REPLIES_DIFFER,
             ProblemKind::NotCreated => NOT_CREATED,
             ProblemKind::Missing => MISSING,
             ProblemKind::AddressChange => ADDRESS_CHANGE,
             ProblemKind::NoLeader => NO_LEADER,
             ProblemKind::NoProgress => NO_PROGRESS,
             ProblemKind::Halted => HALTED,
+            ProblemKind::AwaitsRepair => AWAITS_REPAIR,
+            ProblemKind::Repaired => REPAIRED,
+            ProblemKind::NotComparable => NOT_COMPARABLE,
             ProblemKind::MigrationFailed => MIGRATION_FAILED,
             ProblemKind::AppFailure => APP_FAILURE,
             ProblemKind::Overloaded => OVERLOADED,
@@ -84,7 +88,28 @@ const SPLIT_BRAIN: Advice = Advice::new(
 const DIVERGED: Advice = Advice::new(
     &["JraftStateDiverged"],
     "docs/tasks/divergence.md",
-    "Take the member that differs out of service, and find the code that is not deterministic.",
+    "The right state is not known, so no member is repaired. Fix the cause, and then choose the \
+     members to keep.",
+);
+const REPLIES_DIFFER: Advice = Advice::new(
+    &["JraftNotDeterministic"],
+    "docs/tasks/divergence.md",
+    "Find the code that is not deterministic. Sort a list that is collected from a `HashMap`.",
+);
+const AWAITS_REPAIR: Advice = Advice::new(
+    &["JraftNotDeterministic", "JraftMemberNotReady"],
+    "docs/tasks/divergence.md",
+    "The leader repairs it. Find the code that is not deterministic, or the binary that differs.",
+);
+const REPAIRED: Advice = Advice::new(
+    &["JraftNotDeterministic"],
+    "docs/tasks/divergence.md",
+    "Find the cause with the copy of its old state. A restart of the member clears the warning.",
+);
+const NOT_COMPARABLE: Advice = Advice::new(
+    &[],
+    "docs/tasks/divergence.md",
+    "Serialize each unordered collection as a map or a set, or sort it.",
 );
 const NOT_CREATED: Advice = Advice::new(
     &[],

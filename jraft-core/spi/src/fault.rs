@@ -45,6 +45,8 @@ pub enum ProblemKind {
     SplitBrain,
     /// The members of a group have different states.
     Diverged,
+    /// Members have returned different replies to the same command.
+    RepliesDiffer,
     /// A cluster or a shard has not been created or restored completely.
     NotCreated,
     /// No copy of a shard has survived.
@@ -57,6 +59,12 @@ pub enum ProblemKind {
     NoProgress,
     /// A state machine has halted at an entry that it cannot apply.
     Halted,
+    /// A member has halted because its state differs from the group's, and waits for its repair.
+    AwaitsRepair,
+    /// A member has been repaired since its start, and the cause may remain. This is a warning.
+    Repaired,
+    /// The states of the members cannot be compared. This is a warning.
+    NotComparable,
     /// A migration of a `StoredApp` has failed.
     MigrationFailed,
     /// `on_time` or `wake_at` has failed, or a call of the application has run for 5 s.

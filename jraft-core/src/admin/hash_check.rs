@@ -6,18 +6,18 @@ use jraft_spi::{Configuration, GroupId, RaftError};
 
 use super::cli_service::CliService;
 use crate::command::hash_check::checker::{
-    HashCheck, HashCheckRequest, HashChecker, POLL_INTERVAL,
+    HASH_TIMEOUT, HashCheckRequest, HashChecker, POLL_INTERVAL,
 };
+use crate::command::hash_check::result::HashCheck;
 use crate::rejection;
 use crate::service::admin::REQUEST_TIMEOUT;
 
 impl CliService {
     /// Compares the state hashes of all members at one log index.
     ///
-    /// Each member encodes its state as for a snapshot. The member applies no commands meanwhile,
-    /// unless the `App` implements `fork` to provide a copy of the state. A mismatch is only
-    /// reported. It is not repaired automatically, since even the majority may hold the wrong
-    /// state.
+    /// Each member of an `App` encodes its state as for a snapshot. It applies no commands
+    /// meanwhile, unless the `App` implements `fork`. As after its own checks, the leader repairs
+    /// the members that are known to be wrong; see `docs/tasks/divergence.md`.
     ///
     /// # Errors
     /// Returns `ENOENT` if the group was not started with `start_app` or `start_stored`,
@@ -55,14 +55,8 @@ impl CliService {
                     result => break result.map_err(rejection::from_remote_status)?,
                 }
             };
-            let check = checker.collect(&members, index).await;
-            if check.has_diverged() {
-                // The leader also broadcasts the divergence, but the operator may stop a member as
-                // soon as this method returns, before that broadcast arrives. So notify the members
-                // here too.
-                checker.broadcast_divergence(&members, &check).await;
-            }
-            Ok(check)
+            let members = members.peers().iter().chain(members.learners());
+            Ok(checker.collect(members.collect::<Vec<_>>(), index, HASH_TIMEOUT).await)
         })
     }
 }

@@ -6,22 +6,25 @@ use serde::de::DeserializeOwned;
 use super::App;
 use super::codec::{decode_committed, decode_state, encode_reply, encode_state};
 use super::state::State;
+use super::state_digest::StateDigest;
 use crate::state_machine::{
-    ApplyContext, ApplyError, DATABASE_FILE, Entries, ForwardingStateMachine, GroupTime,
-    SaveSnapshot, SnapshotReader, StateMachine,
+    ApplyContext, ApplyError, CheckDepth, DATABASE_FILE, Entries, ForwardingStateMachine,
+    GroupTime, SaveSnapshot, Shapes, SnapshotReader, StateMachine,
 };
 
 pub(super) struct AppMachine<A: App> {
     state: State<A>,
     /// Replies are encoded into this buffer, so that many of them share one allocation.
     reply_buffer: BytesMut,
+    reply_shapes: Shapes,
 }
 
 impl<A: App> AppMachine<A> {
     /// Returns the state machine and a reference to its state for readers.
     pub(super) fn new(app: A) -> (Self, State<A>) {
         let state = State::new(app);
-        (Self { state: state.clone(), reply_buffer: BytesMut::new() }, state)
+        let reply_shapes = Shapes::default();
+        (Self { state: state.clone(), reply_buffer: BytesMut::new(), reply_shapes }, state)
     }
 }
 
@@ -30,6 +33,8 @@ impl<A: App> StateMachine for AppMachine<A> {
         let mut app = self.state.lock();
         for mut entry in entries {
             let reply = app.apply(&entry.apply_context(), decode_committed(entry.data())?);
+            // A reply without a digest cannot be encoded either, so nobody gets it.
+            entry.set_reply_digest(self.reply_shapes.digest(&reply).unwrap_or_default());
             if entry.needs_reply() {
                 entry.set_encoded_reply(encode_reply(&mut self.reply_buffer, &reply));
             }
@@ -66,6 +71,22 @@ impl<A: App> ForwardingStateMachine for AppMachine<A> {
     fn wake_at(&self) -> Option<GroupTime> {
         self.state.lock().wake_at()
     }
+
+    /// Like a snapshot, this delays the commands unless the app implements `fork`.
+    fn capture_for_hash(&mut self, depth: CheckDepth) -> Option<SaveSnapshot> {
+        let app = self.state.lock();
+        if let Ok(Some(fork)) = app.read(A::fork) {
+            return Some(SaveSnapshot::new(move |writer| {
+                StateDigest::of(&fork, depth)?.write::<A>(writer)
+            }));
+        }
+        let digest = app.read(|app| StateDigest::of(app, depth));
+        Some(SaveSnapshot::new(move |writer| digest??.write::<A>(writer)))
+    }
+
+    fn reply_shapes(&self) -> Option<&Shapes> {
+        Some(&self.reply_shapes)
+    }
 }
 
 impl SnapshotReader {
@@ -94,8 +115,7 @@ fn save_verified<A: App>(
     SaveSnapshot::new(move |writer| {
         let bytes = encode()?;
         verify_round_trip::<A>(&bytes)?;
-        // In a hash check, the state is saved only so that the members can compare its hash. The
-        // comparison needs a deterministic encoding.
+        // Before protocol version 3, a hash check compares this encoding, and not a digest.
         if writer.is_hash_check() && !has_stable_encoding::<A>(&bytes)? {
             return Err(ApplyError::new(UNSTABLE_ENCODING));
         }

@@ -13,6 +13,7 @@ mod read;
 mod shape;
 mod start;
 mod state;
+mod state_digest;
 #[cfg(feature = "wal")]
 mod stored;
 mod strict;

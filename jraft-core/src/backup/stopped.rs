@@ -90,6 +90,7 @@ pub struct StoppedReplica {
     last: ConfigurationEntry,
     /// Whether only `database` is saved, because the log has lost its last entry.
     is_database_only: bool,
+    has_diverged: bool,
 }
 
 impl StoppedDirectory {
@@ -148,6 +149,10 @@ impl StoppedDirectory {
         // A replica with a log also has the request IDs.
         replicas.sort_by_key(|(_, replica)| replica.is_database_only);
         for (directory, replica) in replicas {
+            if replica.has_diverged {
+                error = directory.error(group, "its state has diverged, and awaits a repair");
+                continue;
+            }
             if replica.is_database_only {
                 return Ok(replica);
             }
@@ -185,6 +190,7 @@ impl StoppedDirectory {
             start_method: meta.start_method,
             snapshot: snapshot.filter(|_| database.is_none()),
             is_database_only: database.is_some(),
+            has_diverged: meta.hash_differed_at.0 > 0,
             database,
             _storage: storage,
             log: reader,

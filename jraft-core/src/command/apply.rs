@@ -13,7 +13,7 @@ use super::envelope::{Content, Envelope, RequestKey};
 use super::library_state::{LibraryState, catch_panic};
 use super::result::{CommandResult, take_reply};
 use crate::state_machine::{
-    ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine,
+    ApplyContext, ApplyError, CheckDepth, CommandInfo, Commands, Entries, ForwardingStateMachine,
     HostedMachine, SaveSnapshot, Slot, SnapshotReader, deliver_configuration, deliver_notice,
 };
 
@@ -41,7 +41,7 @@ impl HostedMachine for AppHost {
         // `wake_at` is called once, after all entries are applied, so a panic in it is attributed
         // to the last entry.
         let wake_at = catch_panic("wake_at", || self.app.wake_at())?;
-        self.library.finish_batch(entries, wake_at);
+        self.library.finish_batch(entries, wake_at, self.app.reply_shapes());
         Ok(())
     }
 
@@ -63,15 +63,13 @@ impl HostedMachine for AppHost {
     }
 
     fn export(&mut self) -> Option<SaveSnapshot> {
-        let save =
-            self.library.forwarding.measure_snapshot_encoding(|| self.app.on_snapshot_save());
-        Some(self.library.append_to(save?))
+        Some(self.library.append_to(self.app.on_snapshot_save()?))
     }
 
     fn load_snapshot(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         let metadata = self.library.read(snapshot)?;
         self.app.on_snapshot_load(snapshot)?;
-        self.library.restore(metadata, self.app.wake_at());
+        self.library.restore(metadata, snapshot.last().index, self.app.wake_at());
         Ok(())
     }
 
@@ -117,17 +115,19 @@ impl AppHost {
         }
 
         self.library.apply_control(envelope.content);
-        if matches!(envelope.content, Content::HashCheck) {
-            self.start_hashing(first.id.index)?;
+        if let Content::HashCheck(depth) = envelope.content {
+            self.start_hashing(first.id.index, depth)?;
         }
         entries.skip_applied(1);
         Ok(())
     }
 
-    fn start_hashing(&mut self, index: LogIndex) -> Result<(), ApplyError> {
+    fn start_hashing(&mut self, index: LogIndex, depth: CheckDepth) -> Result<(), ApplyError> {
         // The encoding of the state depends on the binary.
         let version = self.library.forwarding.app_info.version;
-        self.library.start_hashing(index, version, || self.app.on_snapshot_save())
+        self.library.start_hashing(index, depth, version, |has_digests| {
+            if has_digests { self.app.capture_for_hash(depth) } else { self.app.on_snapshot_save() }
+        })
     }
 
     /// Collects the next batch of commands, and records their keys. The batch ends before any entry
@@ -193,6 +193,7 @@ impl AppHost {
     fn complete_commands(&mut self, applied: &[LogEntry], slots: &mut [Slot]) {
         let envelopes = std::mem::take(&mut self.envelopes);
         for ((entry, slot), envelope) in applied.iter().zip(slots).zip(&envelopes) {
+            self.library.count_command(entry.id.index, envelope, slot.reply_digest);
             if envelope.key.is_none() && self.library.local_number(envelope).is_none() {
                 continue;
             }

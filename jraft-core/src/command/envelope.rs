@@ -30,7 +30,7 @@ use jraft_spi::message::SupportedVersions;
 
 use super::dedup::owner::Owner;
 use super::dedup::request_id::RequestId;
-use crate::state_machine::GroupTime;
+use crate::state_machine::{CheckDepth, GroupTime};
 
 /// The format of envelopes and of encoded command results.
 pub(super) const FORMAT: Format = Format::new("command envelope", 1..=1);
@@ -52,6 +52,8 @@ const RAISE_VERSIONS: u8 = 2;
 const EVICT_IDS: u8 = 3;
 /// Followed by [`TableSizes`].
 const TRIM: u8 = 4;
+/// From protocol version 3 on.
+const QUICK_HASH_CHECK: u8 = 5;
 
 /// An error from decoding an envelope, request or result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -109,7 +111,7 @@ pub(super) enum Content {
     /// A control entry that only advances the group time.
     Tick,
     /// Makes every member hash its state at this index.
-    HashCheck,
+    HashCheck(CheckDepth),
     /// Records that all members run these versions.
     RaiseVersion(SupportedVersions),
     /// Evicts the request IDs that have expired by this time.
@@ -170,7 +172,8 @@ impl Envelope {
         let content = match rest {
             body if !has(CONTROL) => Content::Command(bytes.len() - body.len()),
             [TICK] => Content::Tick,
-            [HASH_CHECK] => Content::HashCheck,
+            [HASH_CHECK] => Content::HashCheck(CheckDepth::Thorough),
+            [QUICK_HASH_CHECK] => Content::HashCheck(CheckDepth::Quick),
             [RAISE_VERSIONS, versions @ ..] => {
                 let versions =
                     decode_versions(versions).ok_or(EnvelopeError::Kind(RAISE_VERSIONS))?;
@@ -198,7 +201,7 @@ pub(super) fn extract_command(payload: Bytes) -> Result<Option<Bytes>, String> {
         Content::Command(start) => Ok(Some(payload.slice(start..))),
         Content::Fence(_)
         | Content::Tick
-        | Content::HashCheck
+        | Content::HashCheck(_)
         | Content::RaiseVersion(_)
         | Content::EvictIds(_)
         | Content::Trim(_) => Ok(None),
@@ -313,8 +316,9 @@ pub(super) fn raise_version(versions: SupportedVersions, time: GroupTime) -> Vec
 
 /// Returns a control entry that starts a state hash check. The entry carries `time`, so that a
 /// member that replays it much later can skip the check.
-pub(super) fn hash_check(time: GroupTime) -> Vec<u8> {
-    control_entry(HASH_CHECK, &[], time)
+pub(super) fn hash_check(depth: CheckDepth, time: GroupTime) -> Vec<u8> {
+    let kind = if depth == CheckDepth::Quick { QUICK_HASH_CHECK } else { HASH_CHECK };
+    control_entry(kind, &[], time)
 }
 
 /// Returns a control entry that evicts the request IDs that have expired by `expired_by`.
@@ -408,9 +412,8 @@ mod tests {
         let time = GroupTime(9);
         assert_eq!(extract(entry(&command)), Ok(Some("body".into())));
         let raise = raise_version(SupportedVersions::from_numbers(2, 2), time);
-        for payload in
-            [fence(FORWARD_ID), tick(time), hash_check(time), raise, evict_ids(time, time)]
-        {
+        let check = hash_check(CheckDepth::Quick, time);
+        for payload in [fence(FORWARD_ID), tick(time), check, raise, evict_ids(time, time)] {
             assert_eq!(extract(payload), Ok(None));
         }
         assert_eq!(extract(vec![2, 0]), Err(FORMAT.check(2_u8).unwrap_err().to_string()));

@@ -1,7 +1,7 @@
 //! The library's part of the replicated state of a forwarding group.
 //!
 //! It consists of the group time (the latest timestamp in the log), the recorded versions, the
-//! dedup table and the session table. An `App` and a `StoredApp` have the same library state, and
+//! sum of the entries, the dedup table and the session table. An `App` and a `StoredApp` have the same library state, and
 //! differ in how their commands reach it: see [`apply`](super::apply) and
 //! [`stored`](super::stored).
 //!
@@ -21,15 +21,16 @@ use super::dedup::request_table::DedupTable;
 use super::dedup::sessions::SessionTable;
 use super::envelope::{Content, Envelope, RequestKey};
 use super::forward::tracker::{Applied, AppliedCommand};
-use super::hash_check::checker::StateHash;
-use super::hash_check::processor::spawn_periodic_check;
+use super::hash_check::DIGESTS_SINCE;
+use super::hash_check::schedule::spawn_checks;
+use super::hash_check::sums::Sums;
 use super::member::{ForwardingState, Member};
 use super::metadata::{self, Metadata};
 use super::result::CommandResult;
 use super::versions::{needs_migration, spawn_version_recorder};
 use crate::node::AppPart;
 use crate::state_machine::{
-    ApplyError, Entries, GroupTime, LIBRARY_STATE_FILE, SaveSnapshot, SnapshotReader,
+    ApplyError, Entries, GroupTime, LIBRARY_STATE_FILE, SaveSnapshot, Shapes, SnapshotReader,
 };
 
 /// The replicated state that the library keeps beside the application's, and the results that
@@ -41,6 +42,9 @@ pub(super) struct LibraryState {
     pub(super) version: u32,
     pub(super) dedup: DedupTable,
     pub(super) sessions: SessionTable,
+    pub(super) sums: Sums,
+    /// Whether the current batch may have changed the application's state.
+    has_changed: bool,
     /// `None` until the node is attached.
     charges: Option<TableCharges>,
     /// The results for local callers, which are delivered together at the end of a batch.
@@ -55,6 +59,8 @@ impl LibraryState {
             time: GroupTime(0),
             dedup: DedupTable::default(),
             sessions: SessionTable::default(),
+            sums: Sums::default(),
+            has_changed: false,
             charges: None,
             applied: Applied::default(),
         }
@@ -73,6 +79,7 @@ impl LibraryState {
     /// Applies a control entry, or a fence (an entry that invalidates its sender's commands that
     /// are still in flight). A hash check also needs [`Self::start_hashing`].
     pub(super) fn apply_control(&mut self, content: Content) {
+        self.has_changed |= matches!(content, Content::Tick | Content::RaiseVersion(_));
         match content {
             Content::Fence(fence) if fence.origin == self.forwarding.tracker.origin() => {
                 self.applied.fence_epoch = self.applied.fence_epoch.max(Some(fence.number));
@@ -85,43 +92,35 @@ impl LibraryState {
                 self.dedup.trim(sizes.ids as usize);
                 self.sessions.trim(sizes.calls as usize);
             }
-            // Forget the result of the previous hash check, since this one replaces it.
-            Content::HashCheck => self.forwarding.clear_state_divergence(),
             Content::RaiseVersion(versions) => self.raise_version(versions),
-            Content::Fence(_) | Content::Tick | Content::Command(_) => {}
+            Content::Fence(_) | Content::Tick | Content::HashCheck(_) | Content::Command(_) => {}
         }
     }
 
-    /// Starts hashing the state at `index`, which `capture` returns, for a hash check. Only the
-    /// hashes of members with the same `app_version` are compared.
-    pub(super) fn start_hashing(
-        &self,
+    /// Adds the command at `index` to the sums that the leader compares.
+    #[inline]
+    pub(super) fn count_command(
+        &mut self,
         index: LogIndex,
-        app_version: u32,
-        capture: impl FnOnce() -> Option<SaveSnapshot>,
-    ) -> Result<(), ApplyError> {
-        if !self.forwarding.is_recent(self.time) {
-            self.skip_hashing(index, APPLIED_TOO_LATE);
-            return Ok(());
+        envelope: &Envelope,
+        reply_digest: u64,
+    ) {
+        if self.has_digests() {
+            self.sums.add_entry(envelope);
         }
-        let capture = || self.forwarding.measure_snapshot_encoding(capture);
-        let Some(save) = catch_panic("on_snapshot_save", capture)? else {
-            self.skip_hashing(index, "its state machine does not support snapshots");
-            return Ok(());
-        };
-
-        let mut metadata = self.time.0.to_be_bytes().to_vec();
-        let with_replies = false; // Members may store different replies.
-        self.dedup.encode(&mut metadata, with_replies);
-        self.sessions.encode(&mut metadata, with_replies);
-        self.forwarding.spawn_hashing(index, app_version, save, metadata);
-        Ok(())
+        self.sums.add_reply(index, self.time, reply_digest);
+        self.has_changed = true;
     }
 
-    /// Records that this member has no hash for the check at `index`. `reason` appears in the
-    /// report, where "it" is this member.
-    pub(super) fn skip_hashing(&self, index: LogIndex, reason: &str) {
-        self.forwarding.hashes.put(index, StateHash::Unavailable(reason.to_owned()));
+    pub(super) fn has_digests(&self) -> bool {
+        self.forwarding.app_info.status.protocol_version() >= DIGESTS_SINCE
+    }
+
+    /// Shows the changes so far to the leader's checks.
+    pub(super) fn publish_changes(&mut self, reply_shapes: Option<&Shapes>) {
+        if std::mem::take(&mut self.has_changed) {
+            self.forwarding.hashes.on_changed(&mut self.sums, reply_shapes);
+        }
     }
 
     /// Fails if this binary has a lower version. That happens if the binary was downgraded, or was
@@ -177,7 +176,13 @@ impl LibraryState {
     }
 
     /// Ends a batch whose entries are all applied. `wake_at` is the application's next wake-up.
-    pub(super) fn finish_batch(&mut self, entries: &mut Entries<'_>, wake_at: Option<GroupTime>) {
+    pub(super) fn finish_batch(
+        &mut self,
+        entries: &mut Entries<'_>,
+        wake_at: Option<GroupTime>,
+        reply_shapes: Option<&Shapes>,
+    ) {
+        self.publish_changes(reply_shapes);
         self.set_alarm(wake_at);
         self.charge_tables();
         self.complete_local_commands(entries);
@@ -253,7 +258,7 @@ impl LibraryState {
         // `member()` is `None` only during startup, before the node is attached to this state.
         if let Some(member) = self.forwarding.member() {
             member.node.inner().report_log_time(term, self.time);
-            spawn_periodic_check(member.clone(), term);
+            spawn_checks(&member, term);
             spawn_version_recorder(member, term, version_delay_timeouts);
         }
     }
@@ -261,7 +266,8 @@ impl LibraryState {
     /// Returns a snapshot that has the files of `save`, followed by the current library state.
     pub(super) fn append_to(&self, save: SaveSnapshot) -> SaveSnapshot {
         let versions = self.forwarding.recorded_versions();
-        let bytes = metadata::encode(self.time, versions, &self.dedup, &self.sessions);
+        let bytes =
+            metadata::encode(self.time, versions, self.sums.entries, &self.dedup, &self.sessions);
         SaveSnapshot::new(move |writer| {
             save.run(writer)?;
             Ok(writer.write(LIBRARY_STATE_FILE, &bytes)?)
@@ -275,22 +281,26 @@ impl LibraryState {
         Ok(metadata)
     }
 
-    /// Replaces the state with the result of [`Self::read`].
-    pub(super) fn restore(&mut self, metadata: Metadata, wake_at: Option<GroupTime>) {
-        let Metadata { time, versions, dedup, sessions } = metadata;
+    /// Replaces the state with the result of [`Self::read`], for a snapshot that ends at `last`.
+    pub(super) fn restore(
+        &mut self,
+        metadata: Metadata,
+        last: LogIndex,
+        wake_at: Option<GroupTime>,
+    ) {
+        let Metadata { time, versions, entry_sum, dedup, sessions } = metadata;
         self.raise_version(versions);
         self.time = time;
         self.dedup = dedup;
         self.sessions = sessions;
+        self.sums = Sums::after_snapshot(entry_sum);
 
+        self.forwarding.hashes.on_snapshot_loaded(last);
         self.forwarding.tracker.on_snapshot_loaded();
         self.charge_tables();
         self.set_alarm(wake_at);
     }
 }
-
-/// Why a member has no hash if it had passed the state of a hash check, or is far behind.
-pub(super) const APPLIED_TOO_LATE: &str = "it applied the entry too late";
 
 /// Turns a panic in `method` of the application into an error.
 pub(crate) fn catch_panic<T>(method: &str, call: impl FnOnce() -> T) -> Result<T, ApplyError> {

@@ -8,20 +8,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_spi::LogIndex;
-use jraft_spi::env::{MonoTime, SpawnTarget};
 use jraft_spi::message::SupportedVersions;
 
 use super::dedup::request_id::RequestId;
 use super::forward::queue::CommandQueue;
 use super::forward::tracker::Tracker;
-use super::hash_check::local_hashes::{LocalHashes, compute_hash};
+use super::hash_check::local_hashes::LocalHashes;
 use super::requirements::Requirements;
 use super::time::LeaderClock;
-use crate::command::hash_check::checker::StateHash;
 use crate::node::{AppStatus, Node};
 use crate::service::VersionLimit;
-use crate::state_machine::{GroupTime, SaveSnapshot};
+use crate::state_machine::GroupTime;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -62,9 +59,8 @@ pub(crate) struct ForwardingState {
     node: Mutex<Option<Node>>,
     /// The counter for generated request IDs.
     request_counter: AtomicU64,
-    /// How long the last call of `on_snapshot_save` took, in nanoseconds. No command is applied
-    /// during that call.
-    snapshot_encoding_nanos: AtomicU64,
+    /// Whether some member may have another database library. Only a leader knows that.
+    has_mixed_engines: AtomicBool,
 }
 
 impl ForwardingState {
@@ -87,7 +83,7 @@ impl ForwardingState {
             hashes: Arc::default(),
             node: Mutex::new(None),
             request_counter: AtomicU64::new(0),
-            snapshot_encoding_nanos: AtomicU64::new(0),
+            has_mixed_engines: AtomicBool::new(false),
         })
     }
 
@@ -98,6 +94,7 @@ impl ForwardingState {
         let purpose = format!("origin of {} at {}", node.inner().id, env.clock.now().as_nanos());
         self.tracker.set_origin(env.rng.stream(&purpose)());
         node.inner().app_status.get_or_init(|| Arc::clone(&self.app_info.status));
+        self.hashes.on_start(env.clock.now());
         *self.node.lock() = Some(node.clone());
     }
 
@@ -141,59 +138,18 @@ impl ForwardingState {
         }
     }
 
-    pub(super) fn snapshot_encoding_time(&self) -> Duration {
-        Duration::from_nanos(self.snapshot_encoding_nanos.load(Ordering::Relaxed))
+    pub(super) fn has_mixed_engines(&self) -> bool {
+        self.has_mixed_engines.load(Ordering::Relaxed)
     }
 
-    /// Runs `call`, in which the state machine encodes a snapshot, and records its duration.
-    pub(super) fn measure_snapshot_encoding<T>(&self, call: impl FnOnce() -> T) -> T {
-        let node = self.node.lock().clone();
-        let now = || node.as_ref().map_or(MonoTime::ZERO, |node| node.inner().env.clock.now());
-        let started = now();
-        let result = call();
-        let nanos = u64::try_from(now().since(started).as_nanos()).unwrap_or(u64::MAX);
-        self.snapshot_encoding_nanos.store(nanos, Ordering::Relaxed);
-        result
+    pub(super) fn set_mixed_engines(&self, are_mixed: bool) {
+        self.has_mixed_engines.store(are_mixed, Ordering::Relaxed);
     }
 
     /// Returns this state together with its node, or `None` before the node is attached.
     pub(super) fn member(self: &Arc<Self>) -> Option<Member> {
         let node = self.node.lock().clone();
         node.map(|node| Member { node, forwarding: Arc::clone(self) })
-    }
-
-    /// Returns whether `time`, the group time of an applied entry, is close to the current group
-    /// time. If it is not, this member is replaying old entries.
-    pub(super) fn is_recent(self: &Arc<Self>, time: GroupTime) -> bool {
-        self.member().is_some_and(|member| member.estimated_time() - time < MAX_HASH_CHECK_AGE)
-    }
-
-    /// On a follower, forgets any divergence that the previous hash check found. Called when a new
-    /// check starts, because the leader will report the new result.
-    pub(super) fn clear_state_divergence(&self) {
-        let node = self.node.lock().clone();
-        if let Some(node) = node
-            && !node.status().role.is_leader_like()
-        {
-            node.inner().record_state_divergence(None);
-        }
-    }
-
-    /// Hashes the state in the worker pool. `save` writes the application's state, and `metadata`
-    /// is the replicated state that the library itself maintains.
-    pub(super) fn spawn_hashing(
-        &self,
-        index: LogIndex,
-        version: u32,
-        save: SaveSnapshot,
-        metadata: Vec<u8>,
-    ) {
-        let node = self.node.lock().clone();
-        let Some(node) = node else { return };
-        let hashes = Arc::clone(&self.hashes);
-        hashes.put(index, StateHash::Pending);
-        let task = async move { hashes.put(index, compute_hash(save, version, &metadata)) };
-        node.inner().env.spawn.spawn("state hash", &SpawnTarget::Pool, Box::pin(task));
     }
 
     /// Sets the group time at which the state machine is woken, even if no command arrives, and
@@ -210,9 +166,6 @@ impl ForwardingState {
         }
     }
 }
-
-/// A member does not hash its state for a hash check entry that is older than this.
-const MAX_HASH_CHECK_AGE: Duration = Duration::from_secs(600);
 
 /// The node and the shared state of one member of a group that forwards proposals to its leader.
 #[derive(Clone)]

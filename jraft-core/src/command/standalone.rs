@@ -5,10 +5,10 @@ use jraft_spi::{LogEntry, LogIndex};
 
 use super::hash_check::local_hashes::compute_hash;
 use super::result::take_reply;
-use crate::command::hash_check::checker::StateHash;
+use crate::command::hash_check::result::StateHash;
 use crate::state_machine::{
-    ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, Slot,
-    StateMachine,
+    ApplyContext, ApplyError, CheckDepth, CommandInfo, Commands, Entries, ForwardingStateMachine,
+    Slot, StateMachine,
 };
 
 /// Applies a batch with one command, and returns the reply.
@@ -40,5 +40,5 @@ pub fn state_hash(machine: &mut dyn StateMachine) -> Option<StateHash> {
     let save = machine.on_snapshot_save()?;
     // The state consists of the application's files only: there is no metadata from the forwarding
     // layer.
-    Some(compute_hash(save, /* app_version */ 1, /* metadata */ &[]))
+    Some(compute_hash(save, CheckDepth::Thorough, /* app_version */ 1, /* metadata */ &[]).0)
 }

@@ -129,6 +129,18 @@ pub(super) const METRICS: &[Metric] = &[
         Gauge(|node| flag(node.report.has_fault(ProblemKind::Diverged))),
     ),
     metric(
+        "not_deterministic",
+        "1 if this node has diverged since its start, or as the leader sees replies differ",
+        Gauge(|node| {
+            use ProblemKind::{AwaitsRepair, Repaired, RepliesDiffer};
+            flag(
+                [AwaitsRepair, Repaired, RepliesDiffer]
+                    .iter()
+                    .any(|&kind| node.report.has_fault(kind)),
+            )
+        }),
+    ),
+    metric(
         "app_failed",
         "1 if a migration, `on_time` or `wake_at` has failed, or a call or a save is stuck",
         Gauge(|node| flag(has_app_failed(&node.report))),

@@ -20,6 +20,10 @@ pub(crate) enum AppPart {
     Migration,
     OnTime,
     WakeAt,
+    /// The leader has found members with other replies or entries, or cannot compare the states.
+    Replies,
+    Entries,
+    Comparison,
 }
 
 impl AppPart {
@@ -27,6 +31,9 @@ impl AppPart {
         match self {
             Self::Migration => ProblemKind::MigrationFailed,
             Self::OnTime | Self::WakeAt => ProblemKind::AppFailure,
+            Self::Replies => ProblemKind::RepliesDiffer,
+            Self::Entries => ProblemKind::Diverged,
+            Self::Comparison => ProblemKind::NotComparable,
         }
     }
 }
@@ -85,6 +92,10 @@ impl AppStatus {
         self.database_engine.get_or_init(|| engine);
     }
 
+    pub(crate) fn database_engine(&self) -> Option<String> {
+        self.database_engine.get().cloned()
+    }
+
     /// Replaces the problems of the database, and logs the new ones.
     #[cfg(feature = "wal")]
     pub(crate) fn set_database_problems(&self, problems: &[String], env: &jraft_spi::env::Env) {
@@ -98,7 +109,7 @@ impl AppStatus {
         report.active_app_version = self.active_version();
         report.active_protocol_version = self.protocol_version();
         report.has_version_limit = self.has_version_limit.load(Ordering::Relaxed);
-        report.database_engine = self.database_engine.get().cloned();
+        report.database_engine = self.database_engine();
         for (part, failure) in &*self.failures.lock() {
             let mut fault = Fault::new(part.problem_kind(), failure);
             fault.blocks_commands = *part == AppPart::Migration && report.active_app_version == 0;

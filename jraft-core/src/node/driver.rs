@@ -302,6 +302,7 @@ impl NodeDriver {
             }
             Effect::LoadSnapshot(job_id) => self.send_to_fsm(FsmCommand::LoadSnapshot(job_id)),
             Effect::ImportDatabase(job_id) => self.send_to_fsm(FsmCommand::Import(job_id)),
+            Effect::Repair(repair) => self.send_to_fsm(FsmCommand::Repair(repair)),
             Effect::CheckDatabase(term) => self.node.check_database(term),
             Effect::Snapshot(job_id, work) => self.start_snapshot_work(job_id, work),
             Effect::CancelSnapshot(job_id) => self.cancel_snapshot_job(job_id),

@@ -50,6 +50,10 @@ pub(crate) struct ProcessLimits {
 }
 
 impl ProcessLimits {
+    pub(crate) fn node_count(&self) -> usize {
+        self.nodes.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn new(settings: LimitSettings) -> Arc<Self> {
         let count = settings.snapshot_transfers.max(1);
         let min_fetch_rate = match settings.snapshot_bytes_per_sec {

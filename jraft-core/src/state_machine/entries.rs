@@ -21,6 +21,8 @@ pub(crate) struct Slot {
     pub(crate) reply: Option<Box<dyn Any + Send>>,
     /// The reply of an `App`, which needs no `Box`.
     pub(crate) encoded_reply: Option<Bytes>,
+    /// The digest of that reply. Every member computes it, even if it needs no reply.
+    pub(crate) reply_digest: u64,
 }
 
 /// An iterator over a batch of committed commands, in log order.
@@ -217,6 +219,10 @@ impl Entry<'_> {
     /// Sets the reply of a command in a forwarding group, without an allocation.
     pub(crate) fn set_encoded_reply(&mut self, reply: Bytes) {
         self.slot.encoded_reply = Some(reply);
+    }
+
+    pub(crate) const fn set_reply_digest(&mut self, digest: u64) {
+        self.slot.reply_digest = digest;
     }
 
     /// Returns the value attached with [`Task::context`](crate::task::Task::context), if the entry

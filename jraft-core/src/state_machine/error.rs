@@ -14,14 +14,24 @@ pub struct ApplyError {
     message: String,
     /// How many of the most recently yielded entries were not applied.
     rolled_back: usize,
-    /// Whether a corrupt database has caused this, for which the node need not stop.
-    is_corruption: bool,
+    cause: Cause,
+}
+
+/// The causes of an error that a repair can remove.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(not(feature = "wal"), expect(dead_code, reason = "a store needs a directory"))]
+enum Cause {
+    /// The database is corrupt. The node need not stop.
+    Corruption,
+    /// Writes have another effect than on the leader.
+    Divergence,
+    Other,
 }
 
 impl ApplyError {
     /// Creates an error with the given message.
     pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), rolled_back: 1, is_corruption: false }
+        Self { message: message.into(), rolled_back: 1, cause: Cause::Other }
     }
 
     /// Declares that the last `count` entries yielded by [`Entries`](crate::Entries) were not
@@ -39,11 +49,20 @@ impl ApplyError {
 
     #[cfg(feature = "wal")]
     pub(crate) fn corruption(message: impl Into<String>) -> Self {
-        Self { is_corruption: true, ..Self::new(message) }
+        Self { cause: Cause::Corruption, ..Self::new(message) }
     }
 
-    pub(crate) const fn is_corruption(&self) -> bool {
-        self.is_corruption
+    #[cfg(feature = "wal")]
+    pub(crate) fn divergence(message: impl Into<String>) -> Self {
+        Self { cause: Cause::Divergence, ..Self::new(message) }
+    }
+
+    pub(crate) fn is_corruption(&self) -> bool {
+        self.cause == Cause::Corruption
+    }
+
+    pub(crate) fn is_divergence(&self) -> bool {
+        self.cause == Cause::Divergence
     }
 
     pub(crate) const fn rolled_back(&self) -> usize {

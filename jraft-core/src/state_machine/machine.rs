@@ -3,8 +3,10 @@
 use jraft_consensus::LeaderChange;
 use jraft_spi::{Configuration, LogId, Status, Term};
 
+use super::digest::Shapes;
 use super::entries::Entries;
 use super::error::ApplyError;
+use super::hash::CheckDepth;
 use super::snapshot::{SaveSnapshot, SnapshotReader};
 use super::time::{ApplyContext, GroupTime};
 
@@ -235,6 +237,17 @@ pub trait ForwardingStateMachine: StateMachine {
     /// leader appends an entry for that purpose, which triggers [`on_time`](Self::on_time). The
     /// default is `None`.
     fn wake_at(&self) -> Option<GroupTime> {
+        None
+    }
+
+    /// Captures what a hash check compares. The default is the files of a snapshot.
+    fn capture_for_hash(&mut self, _depth: CheckDepth) -> Option<SaveSnapshot> {
+        self.on_snapshot_save()
+    }
+
+    /// Returns the structs in the replies that this state machine has digested. The default is
+    /// `None`.
+    fn reply_shapes(&self) -> Option<&Shapes> {
         None
     }
 }

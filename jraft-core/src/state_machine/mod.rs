@@ -3,6 +3,7 @@
 //! Corresponds to SOFAJRaft's `StateMachine`. The code that calls it is in `worker::fsm`.
 
 mod database;
+mod digest;
 mod entries;
 mod error;
 mod hash;
@@ -22,9 +23,14 @@ pub use self::database::{
     Database, EntryWrites, Evaluation, EvaluationContext, PendingSync, RoundEvaluator,
 };
 pub(crate) use self::database::{can_retry, is_corruption};
+#[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports it"))]
+pub use self::digest::Shapes;
+pub(crate) use self::digest::mix;
 pub(crate) use self::entries::{CommandInfo, Commands, Slot};
 pub use self::entries::{Entries, Entry};
 pub use self::error::ApplyError;
+#[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports it"))]
+pub use self::hash::CheckDepth;
 pub use self::hosted::DATABASE_FILE;
 pub(crate) use self::hosted::{
     HostedMachine, LIBRARY_STATE_FILE, OpenExport, PlainHost, deliver_configuration, deliver_notice,

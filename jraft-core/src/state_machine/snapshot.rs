@@ -13,7 +13,9 @@ use jraft_spi::snapshot::{
 };
 use jraft_spi::{ConfigurationEntry, LogId};
 
+use super::digest::Shapes;
 use super::error::ApplyError;
+use super::hash::CheckDepth;
 use super::position::Position;
 use crate::sync::panic_text;
 
@@ -70,9 +72,11 @@ pub struct SnapshotWriter<'a> {
     /// The first error from flushing a dropped `FileWriter`. `drop` cannot return the error to the
     /// state machine, so `finish` reports it.
     flush_error: Option<io::Error>,
-    /// Whether this is a *hash check*, which hashes the files instead of storing them, in order to
-    /// compare this member's state with that of the others.
-    is_hash_check: bool,
+    /// Set for a *hash check*, which hashes the files instead of storing them, in order to compare
+    /// this member's state with that of the others.
+    pub(crate) hash_check: Option<CheckDepth>,
+    /// In a hash check of an `App`, the structs in its state.
+    pub(crate) shapes: Shapes,
 }
 
 impl<'a> SnapshotWriter<'a> {
@@ -87,14 +91,15 @@ impl<'a> SnapshotWriter<'a> {
     pub(crate) fn for_hash_check(
         draft: &'a mut dyn SnapshotDraft,
         on_write: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
+        depth: CheckDepth,
     ) -> Self {
-        Self { is_hash_check: true, ..Self::new(draft, on_write) }
+        Self { hash_check: Some(depth), ..Self::new(draft, on_write) }
     }
 
     /// Returns `true` if the files are hashed instead of stored. The hash is used to compare this
     /// member's state with that of the others.
     pub const fn is_hash_check(&self) -> bool {
-        self.is_hash_check
+        self.hash_check.is_some()
     }
 
     pub(crate) fn new(
@@ -107,7 +112,8 @@ impl<'a> SnapshotWriter<'a> {
             files: Vec::new(),
             file_meta_bytes: 0,
             flush_error: None,
-            is_hash_check: false,
+            hash_check: None,
+            shapes: Shapes::default(),
         }
     }
 

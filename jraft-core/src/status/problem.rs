@@ -211,6 +211,10 @@ impl Wording<'_> {
         match kind {
             ProblemKind::SplitBrain => format!("two independent leaders in {groups}"),
             ProblemKind::Diverged => format!("the replicas of {groups} have diverged"),
+            ProblemKind::RepliesDiffer => format!("the replicas of {groups} reply differently"),
+            ProblemKind::AwaitsRepair => {
+                format!("{who} {has} diverged in {groups}, and {is} out of service")
+            }
             ProblemKind::NotCreated if groups.is_empty() => {
                 "no machine that responds has a cluster".into()
             }

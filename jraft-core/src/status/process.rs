@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jraft_consensus::{Check, NodeReport};
+use jraft_spi::advice::Advice;
 use jraft_spi::{Endpoint, GroupId, ProblemKind};
 use serde::{Deserialize, Serialize};
 
@@ -78,6 +79,9 @@ pub(super) fn assess_processes(
         let mut warnings =
             BTreeSet::from_iter(report.into_iter().flat_map(ProcessReport::warnings));
         warnings.extend(nodes.clone().find_map(NodeReport::clock_warning));
+        for kind in [ProblemKind::Repaired, ProblemKind::NotComparable] {
+            warnings.extend(warning_of_groups(nodes.clone(), kind));
+        }
         warnings.extend(nodes.find_map(old_build_warning));
         let process = ProcessHealth {
             address: address.clone(),
@@ -112,6 +116,21 @@ pub(super) fn assess_processes(
             .insert(format!("was removed from {groups}: destroy those on this process"));
     }
     processes.into_values().collect()
+}
+
+/// Describes the first fault of `kind` among the `nodes` of a process, and counts the others.
+fn warning_of_groups<'a>(
+    nodes: impl Iterator<Item = &'a NodeReport>,
+    kind: ProblemKind,
+) -> Option<String> {
+    let mut faults =
+        nodes.filter_map(|node| Some((&node.status.group, node.faults_of(kind).next()?)));
+    let (group, fault) = faults.next()?;
+    let others = match faults.count() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    Some(format!("in group {group}{others}, {fault}. See {}", Advice::of(kind).page))
 }
 
 /// A node with protocol version 1 sends its faults only as text.

@@ -129,7 +129,11 @@ impl<'a> Subject<'a> {
                 let severity = if is_blocking { Verdict::Unavailable } else { Verdict::AtRisk };
                 let finding = match fault.kind {
                     // Every member reports a failed migration.
-                    ProblemKind::MigrationFailed | ProblemKind::AppFailure if is_view => {
+                    ProblemKind::MigrationFailed
+                    | ProblemKind::AppFailure
+                    | ProblemKind::RepliesDiffer
+                        if is_view =>
+                    {
                         Finding::new(fault.kind, severity)
                     }
                     ProblemKind::Overloaded
@@ -192,7 +196,12 @@ impl<'a> Subject<'a> {
 
         let is_catching_up = is_degraded && self.leader.is_some() && self.outage().is_none();
         let mut applying = counted.clone();
-        applying.retain(|voter| self.kind_of_problem(voter) != Some(ProblemKind::Halted));
+        applying.retain(|voter| {
+            !matches!(
+                self.kind_of_problem(voter),
+                Some(ProblemKind::Halted | ProblemKind::AwaitsRepair)
+            )
+        });
         let is_critical = |stopped: &&PeerId| {
             (is_catching_up && self.is_reliable(stopped))
                 || applying == [*stopped]
@@ -205,7 +214,9 @@ impl<'a> Subject<'a> {
     fn is_reliable(&self, voter: &PeerId) -> bool {
         match self.kind_of_problem(voter) {
             None | Some(ProblemKind::CertificateExpires) => true,
-            Some(ProblemKind::Halted) => self.observed_problem(voter).is_none(),
+            Some(ProblemKind::Halted | ProblemKind::AwaitsRepair) => {
+                self.observed_problem(voter).is_none()
+            }
             Some(_) => false,
         }
     }
@@ -268,6 +279,10 @@ impl<'a> Subject<'a> {
         let finding = |kind| Finding::of_process(kind, member.endpoint());
         if let Some(error) = &node.status.error {
             return Some(finding(ProblemKind::Failed).detail(error.message()));
+        }
+        if let Some(fault) = node.faults_of(ProblemKind::AwaitsRepair).next() {
+            let seen_by_leader = self.view.peers.get(member).and_then(|peer| peer.error.as_ref());
+            return Some(finding(fault.kind).detail(fault).details(seen_by_leader));
         }
         if !node.may_have_log() && self.view.status.last_log.index.0 > 0 {
             let error = self.view.peers.get(member).and_then(|progress| progress.error.as_ref());

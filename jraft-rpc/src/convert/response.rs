@@ -56,7 +56,7 @@ pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &Raf
                 quorum_round_trip_ms: fitness.map(|fitness| fitness.quorum_round_trip_ms),
                 write_ms: fitness.map(|fitness| fitness.write_ms),
                 quarantined: append.report.is_quarantined.then_some(true),
-                corrupt: append.report.is_corrupt.then_some(true),
+                corrupt: append.report.needs_repair.then_some(true),
                 applied_index,
                 halt_reason,
             };
@@ -317,7 +317,7 @@ fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
                 write_ms: append.write_ms.unwrap_or_default(),
             }),
             is_quarantined: append.quarantined.unwrap_or_default(),
-            is_corrupt: append.corrupt.unwrap_or_default(),
+            needs_repair: append.corrupt.unwrap_or_default(),
             ..fields.into_report()
         },
         state_machine: match (append.applied_index, append.halt_reason) {

@@ -7,6 +7,7 @@
 //! fetched/             a resumable download from the leader
 //! installing           marks a snapshot from the leader until the log is truncated to match it
 //! damaged_<index>/     a quarantined corrupt snapshot
+//! diverged_<index>/    the state that the last repair has replaced
 //! ```
 //!
 //! A draft is a snapshot that is not published yet. Once complete, it is *sealed* (fsynced with its
@@ -40,7 +41,7 @@ pub(crate) use dirs::SnapshotDirs;
 use draft::FileDraft;
 pub(crate) use published::FileSnapshot;
 use recover::find_newest_intact;
-use root::{SnapshotKey, SnapshotRoot};
+use root::{DIVERGED_PREFIX, SnapshotKey, SnapshotRoot};
 
 /// Directory for dumps of the flight recorder (the node's history of recent events), next to the
 /// snapshot directory.
@@ -150,6 +151,22 @@ impl FileSnapshotStorage {
         Ok(true)
     }
 
+    fn sealed_table(&self) -> Result<SnapshotTable, StorageError> {
+        let unsealed = || StorageError::Other("cannot publish an unsealed snapshot draft".into());
+        self.sealed_table.get().cloned().ok_or_else(unsealed)
+    }
+
+    /// Durably renames the directory of the current `draft`.
+    fn move_draft(&self, draft: Box<dyn SnapshotDraft>, to: &Path) -> Result<(), StorageError> {
+        let from = &self.draft_dir;
+        // The target exists if an earlier call failed after its rename.
+        self.root.remove(to)?;
+        self.root.disk.rename(from, to).context_or_disk_full("rename", from)?;
+        self.root.sync()?;
+        drop(draft);
+        Ok(())
+    }
+
     /// Records a published snapshot.
     fn add(&mut self, snapshot: FileSnapshot) -> Arc<dyn SnapshotFiles> {
         let snapshot = Arc::new(snapshot);
@@ -234,9 +251,7 @@ impl SnapshotStorage for FileSnapshotStorage {
         draft: Box<dyn SnapshotDraft>,
         is_from_leader: bool,
     ) -> Result<Arc<dyn SnapshotFiles>, StorageError> {
-        let Some(table) = self.sealed_table.get().cloned() else {
-            return Err(StorageError::Other("cannot publish an unsealed snapshot draft".into()));
-        };
+        let table = self.sealed_table()?;
         let key = SnapshotKey::of(&table);
         let index = key.index;
         let newest = self.newest.index;
@@ -250,16 +265,26 @@ impl SnapshotStorage for FileSnapshotStorage {
         if index > newest {
             self.update_install_marker(index, is_from_leader)?;
         }
-        let from = &self.draft_dir;
         let to = self.root.published_dir(key);
-        // The target exists if an earlier call failed after its rename.
-        self.root.remove(&to)?;
-        self.root.disk.rename(from, &to).context_or_disk_full("rename", from)?;
-        self.root.sync()?;
-        drop(draft);
+        self.move_draft(draft, &to)?;
         let snapshot = self.add(FileSnapshot::new(Arc::clone(&self.root.disk), to, table));
         self.prune_or_warn();
         Ok(snapshot)
+    }
+
+    fn set_aside(&mut self, draft: Box<dyn SnapshotDraft>) -> Result<(), StorageError> {
+        let index = self.sealed_table()?.last.id.index;
+        self.move_draft(draft, &self.root.dir(DIVERGED_PREFIX, index))?;
+        let copies = self.root.indexes_newest_first(DIVERGED_PREFIX)?.into_iter();
+        let mut others = copies.filter(|other| *other != index);
+        others.try_for_each(|other| self.root.remove(&self.root.dir(DIVERGED_PREFIX, other)))
+    }
+
+    fn index_set_aside(&mut self) -> Result<Option<LogIndex>, StorageError> {
+        if !self.prepare_root(/* create */ false)? {
+            return Ok(None);
+        }
+        Ok(self.root.indexes_newest_first(DIVERGED_PREFIX)?.first().copied())
     }
 
     /// Saves a dump of the flight recorder.

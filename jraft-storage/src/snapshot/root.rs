@@ -163,6 +163,8 @@ const PUBLISHED_PREFIX: &str = "snapshot_";
 const CHECKPOINT_PREFIX: &str = "checkpoint_";
 /// Name prefix of a snapshot that was set aside because it is corrupt, followed by its index.
 pub(super) const CORRUPT_PREFIX: &str = "damaged_";
+/// Name prefix of the state that a repair has replaced, followed by its index.
+pub(super) const DIVERGED_PREFIX: &str = "diverged_";
 const DRAFT_DIR: &str = "temp";
 const DOWNLOAD_DIR: &str = "fetched";
 const INSTALL_MARKER: &str = "installing";

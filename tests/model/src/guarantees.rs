@@ -23,6 +23,8 @@ pub enum Guarantee {
     /// Every leader has a database. Unless a disk fails, so does a member with all committed
     /// entries.
     NoLostDatabase,
+    /// Hash checks never halt all members, which would leave none to repair the others from.
+    KeepsReference,
     /// The voters of a leader have distinct directories, even if members move or are copied.
     OneVoterPerDirectory,
 }
@@ -74,6 +76,7 @@ impl State {
             (Guarantee::LeaderCompleteness, self.leaders_have_committed_entries()),
             (Guarantee::FollowerMatchesLeader, self.followers_match_leaders()),
             (Guarantee::NoLostDatabase, self.keeps_database()),
+            (Guarantee::KeepsReference, self.keeps_reference()),
             (Guarantee::OneVoterPerDirectory, self.has_one_voter_per_directory()),
         ];
         checks.into_iter().find_map(|(guarantee, holds)| (!holds).then_some(guarantee))
@@ -155,6 +158,10 @@ impl State {
         };
         self.leaders().all(has_database)
             && (self.record.had_disk_fault || self.leaderships.iter().all(has_copy))
+    }
+
+    fn keeps_reference(&self) -> bool {
+        self.record.had_disk_fault || self.members.iter().any(|member| !member.disk.has_diverged)
     }
 
     fn has_one_voter_per_directory(&self) -> bool {

@@ -22,6 +22,8 @@ pub struct Directory {
     pub lost_data: bool,
     /// Whether the database is lost or discarded.
     pub lacks_database: bool,
+    /// Whether a hash check has found its state to differ, until its repair.
+    pub has_diverged: bool,
     /// The committed history ID, or its child after `reset_peers`.
     pub(crate) history: HistoryId,
     pub(crate) forced_conf: Option<ForcedConf>,
@@ -65,8 +67,8 @@ pub struct Member {
     pub role: Role,
     /// The commit index.
     pub committed: Index,
-    /// Whether the process has found a bad page in its database, which it continues to use.
-    pub is_corrupt: bool,
+    /// Whether its database has a bad page, or its state has diverged.
+    pub needs_repair: bool,
     /// The history of the last leader that this process has followed.
     pub(crate) leader_history: Option<u8>,
     /// The sender and the last index of the snapshot that is replacing the database.
@@ -75,7 +77,7 @@ pub struct Member {
 
 impl Member {
     pub(crate) fn start(disk: Directory) -> Self {
-        Self { committed: disk.snapshot, disk, ..Self::default() }
+        Self { committed: disk.snapshot, needs_repair: disk.has_diverged, disk, ..Self::default() }
     }
 
     /// Returns the forced voters, while they apply. Models `has_forced_conf`.

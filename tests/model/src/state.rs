@@ -23,6 +23,8 @@ pub struct Group {
     pub commit_by_earlier_conf: Addresses,
     /// Whether leaders add and readmit a voter that has the directory of another. They do not.
     pub records_any_directory: bool,
+    /// Whether a member halts on the verdict of a leader of another term. It does not.
+    pub accepts_old_verdicts: bool,
 }
 
 impl Group {
@@ -70,6 +72,8 @@ pub struct Leadership {
     pub log: Log,
     pub(crate) history: HistoryId,
     pub(crate) committed: Index,
+    /// Whether the leader has halted for a repair, so that it checks no other member.
+    pub(crate) has_diverged: bool,
     /// The last index that each incarnation at each address has acknowledged. To keep equivalent
     /// states equal, this is 0 once the acknowledgement can commit nothing.
     pub(crate) acknowledged: [[u8; MAX_INCARNATION as usize + 1]; MAX_MEMBERS],

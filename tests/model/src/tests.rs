@@ -95,6 +95,11 @@ mod small {
     }
 
     #[test]
+    fn diverged_states() {
+        assert_holds(bounds(voters(3), 2, 3).allow(3, AcceptVerdict).allow(1, DiscardDatabase));
+    }
+
+    #[test]
     fn java_members() {
         let mixed = voters(3).with_java(2);
         assert_holds(bounds(mixed, 2, 3).allow(1, LoseDirectory).allow(1, ReturnDirectory));
@@ -197,6 +202,13 @@ mod large {
 
     #[test]
     #[ignore = "takes minutes"]
+    fn diverged_states() {
+        let repairing = bounds(voters(3), 3, 3).allow(3, AcceptVerdict).allow(2, DiscardDatabase);
+        assert_holds(repairing.allow(1, Restart));
+    }
+
+    #[test]
+    #[ignore = "takes minutes"]
     fn java_members() {
         assert_holds(bounds(voters(3).with_java(2), 3, 4).allow(1, LoseEntries));
         assert_holds(
@@ -223,6 +235,13 @@ mod violations {
         let mut group = voters(3);
         group.repeat_votes = group.initial_voters;
         assert_violates(Guarantee::ElectionSafety, bounds(group, 2, 3).allow(1, LoseDirectory));
+    }
+
+    #[test]
+    fn verdict_of_deposed_leader_halts_all_members() {
+        let group = Group { accepts_old_verdicts: true, ..voters(3) };
+        let bounds = Bounds::new(group, 2, 2).allow(3, AcceptVerdict);
+        assert_violates(Guarantee::KeepsReference, bounds);
     }
 
     #[test]

@@ -149,7 +149,7 @@ impl NodeState {
             | HandoverReason::SaveStalled
             | HandoverReason::OverShare => true,
             HandoverReason::CorruptDatabase => {
-                voter.is_ready && !self.leadership.required().reports.is_corrupt(peer)
+                voter.is_ready && !self.leadership.required().reports.needs_repair(peer)
             }
             HandoverReason::LowSpace => !self.is_low_on_space(peer),
             // This problem shows only in a leader, so the voters are tried in turn.

@@ -127,12 +127,13 @@ impl FsmWatchdog {
 }
 
 impl NodeState {
-    /// Records that the state machine has halted. Only a restart clears this, or the repair of a
-    /// [corrupt database](crate::recovery::corrupt_database).
+    /// Records that the state machine has halted. Only a restart clears this, or a
+    /// [repair](crate::recovery::repair).
     pub(crate) fn on_halted(&mut self, halted: Halted, step: &mut Step) {
-        step.record(match self.data.corruption {
-            Some(_) => LogEvent::HaltedUntilRepair(halted.clone()),
-            None => LogEvent::Halted(halted.clone()),
+        step.record(if self.data.corruption.is_some() || self.has_diverged_state() {
+            LogEvent::HaltedUntilRepair(halted.clone())
+        } else {
+            LogEvent::Halted(halted.clone())
         });
         self.health.halt = Some(halted);
         self.hand_over_if_due(step);

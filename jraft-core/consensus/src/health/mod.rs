@@ -39,7 +39,8 @@
 //! restarted. The node still stores entries, stores the leader's snapshots without loading them,
 //! and votes, because the quorum may depend on this node. It rejects reads, saves no snapshots of
 //! its own, and campaigns only after 10 election timeouts without a leader. A leader whose state
-//! machine has halted transfers its leadership (tests in `tests/halted.rs`).
+//! machine has halted transfers its leadership (tests in `tests/halted.rs`). If its database is
+//! corrupt or its state has diverged, a [repair](crate::recovery::repair) ends the halt too.
 //!
 //! # Log hash check
 //!
@@ -101,7 +102,11 @@ pub(super) struct HealthState {
 }
 
 impl HealthState {
-    /// Records that the state machine runs again, on a database that has replaced its own.
+    pub(super) fn new(halt: Option<Halted>) -> Self {
+        Self { halt, ..Self::default() }
+    }
+
+    /// Records that the state machine runs again, on a snapshot that has replaced its own.
     pub(super) fn clear_halt(&mut self) {
         self.halt = None;
     }

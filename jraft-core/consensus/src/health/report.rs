@@ -140,7 +140,8 @@ impl NodeState {
             (ProblemKind::Diverged, hash_check.and_then(|check| check.describe_mismatches())),
         ];
         let findings = findings.map(|(kind, detail)| Some(Fault::new(kind, detail?)));
-        errors.into_iter().chain([shortage]).chain(findings).flatten().collect()
+        let others = [shortage, self.divergence_fault(now)];
+        errors.into_iter().chain(others).chain(findings).flatten().collect()
     }
 
     /// Returns how long the links and disks take to commit an entry and to persist it here, in

@@ -475,6 +475,8 @@ impl NodeState {
         // committed log and a leader's log. Whether or not there was a conflict, `fork_history_id`
         // then gives the node a new history ID, which makes it reject the former members.
         self.clear_divergence();
+        // The member with the right state may be among those that are lost.
+        self.trust_state_at_next_start();
         self.force_conf(conf, step);
         self.fork_history_id(step);
         Ok(())

@@ -122,8 +122,8 @@ impl PeerReports {
         self.0.get(peer).is_some_and(|entry| entry.report.is_quarantined)
     }
 
-    pub(crate) fn is_corrupt(&self, peer: &PeerId) -> bool {
-        self.0.get(peer).is_some_and(|entry| entry.report.is_corrupt)
+    pub(crate) fn needs_repair(&self, peer: &PeerId) -> bool {
+        self.0.get(peer).is_some_and(|entry| entry.report.needs_repair)
     }
 
     pub(crate) fn has_lost_database(&self, peer: &PeerId) -> bool {

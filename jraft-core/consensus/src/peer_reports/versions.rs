@@ -112,7 +112,7 @@ impl NodeState {
             lost_checkpoint: self.lost_checkpoint(),
             fitness: self.own_fitness(step.now),
             is_quarantined: is_corrupt || self.handover.backoff.is_quarantined(step.now),
-            is_corrupt,
+            needs_repair: self.needs_repair(step.now),
             ..self.member_report(step)
         }
     }

@@ -1,9 +1,8 @@
 //! The repair of a node whose database is lost or stale.
 //!
 //! A node is in this state too if it has discarded its database for a
-//! [stream](crate::snapshot::stream), or is offered the repair of a
-//! [corrupt](super::corrupt_database) one. It reports its commit index in place of that of its
-//! checkpoint.
+//! [stream](crate::snapshot::stream), or is offered a [repair](super::repair). It reports its
+//! commit index in place of that of its checkpoint.
 //!
 //! The node cannot rebuild the state, because the log before its checkpoint is compacted. Its term,
 //! vote and log are intact, however, so it has not lost data in the sense of `readmission`.
@@ -43,14 +42,18 @@ pub(crate) enum LostDatabase {
 impl NodeState {
     /// Returns why this node has no state, if it waits for a leader to repair its database.
     pub(crate) fn lost_database_reason(&self) -> Option<Reason> {
-        let corrupt = |page| format!("the database is corrupt, and is being replaced: {page}");
-        let lost = self.data.lost_database.as_ref().map(LostDatabase::to_string);
-        lost.or_else(|| self.corruption_under_repair().map(corrupt)).map(Reason::DatabaseLost)
+        let description = match (&self.data.lost_database, &self.data.corruption) {
+            (Some(lost), _) => lost.to_string(),
+            (None, _) if !self.data.is_repair_offered => return None,
+            (None, Some(page)) => format!("the database is corrupt, and is being replaced: {page}"),
+            (None, None) => "the state has diverged, and is being replaced".to_owned(),
+        };
+        Some(Reason::DatabaseLost(description))
     }
 
     /// Returns whether this node applies nothing until a leader has sent it a snapshot.
-    pub(crate) fn awaits_database(&self) -> bool {
-        self.data.lost_database.is_some() || self.corruption_under_repair().is_some()
+    pub(crate) const fn awaits_database(&self) -> bool {
+        self.data.lost_database.is_some() || self.data.is_repair_offered
     }
 
     /// If this node waits for a repair, returns the index after which the snapshot must end.
@@ -62,6 +65,7 @@ impl NodeState {
     pub(crate) fn on_database_discarded(&mut self) {
         assert_eq!(self.role, Role::Follower, "only a follower may discard its database");
         self.data.corruption = None;
+        self.data.is_repair_offered = false;
         self.data.lost_database = Some(LostDatabase::Importing);
     }
 
@@ -74,12 +78,6 @@ impl NodeState {
     pub(crate) fn on_import_failed(&mut self, status: &Status) {
         debug_assert!(self.is_importing_database(), "only a running import can fail");
         self.data.lost_database = Some(LostDatabase::ImportFailed(status.message().to_owned()));
-    }
-
-    /// Records that a snapshot from the leader is published, and will replace the database.
-    pub(crate) fn on_replacement_published(&mut self) {
-        self.data.lost_database = None;
-        self.data.corruption = None;
     }
 
     /// Reports a lost database at startup.
@@ -98,7 +96,7 @@ impl NodeState {
         step: &mut Step,
     ) {
         let checkpoint = response.report.lost_checkpoint;
-        let is_corrupt = response.report.is_corrupt;
+        let needs_repair = response.report.needs_repair;
         if self.role == Role::Leader && checkpoint == Some(self.log.last().index) {
             // A snapshot must be newer than the checkpoint that it replaces.
             self.append_no_op(step);
@@ -110,12 +108,12 @@ impl NodeState {
         if sent.kind == (RequestKind::Heartbeat { version: replicator.version() }) {
             let can_save = leadership.outbound.can_save_snapshot;
             let committed = self.log.committed();
-            replicator.is_offered_repair &= is_corrupt;
-            let can_repair = can_save && (!is_corrupt || replicator.is_offered_repair);
+            replicator.is_offered_repair &= needs_repair;
+            let can_repair = can_save && (!needs_repair || replicator.is_offered_repair);
             replicator
                 .set_lost_checkpoint(checkpoint.filter(|&last| can_repair && last < committed));
-            if is_corrupt {
-                self.check_database_if_needed(step);
+            if needs_repair {
+                self.offer_repair_if_needed(step);
             }
         }
     }

@@ -19,21 +19,25 @@
 //! | `divergence.rs` | a leader whose log conflicts with a committed entry | `follower.rs` |
 //! | `lost_database.rs` | a node that has lost its database | |
 //! | `corrupt_database.rs` | a node whose database has a bad page | `corrupt_database.rs` |
+//! | `diverged_state.rs` | a node whose state differs from the group's | `diverged_state.rs` |
+//! | `repair.rs` | how the leader replaces the state of those two | both |
 //!
 //! `docs/concepts/data-loss.md` lists the cases from the operator's side.
 
 pub(crate) mod corrupt_database;
+pub mod diverged_state;
 pub(crate) mod divergence;
 pub(crate) mod history_id;
 pub(crate) mod incarnation;
 pub(crate) mod lone_founder;
 pub(crate) mod lost_database;
 pub(crate) mod readmission;
+pub(crate) mod repair;
 
 use jraft_spi::HistoryId;
 use jraft_spi::storage::{LogDivergence, RaftMeta};
 
-use self::corrupt_database::Corruption;
+use self::diverged_state::DivergedState;
 use self::lone_founder::LoneFounder;
 use self::lost_database::LostDatabase;
 use self::readmission::DataLossHistory;
@@ -65,8 +69,11 @@ pub(super) struct DataState {
     pub(super) divergence: Option<LogDivergence>,
     /// Set if the database is lost, until a snapshot from a leader has arrived to replace it.
     pub(super) lost_database: Option<LostDatabase>,
-    /// Set once the database has a bad page, until it is discarded or replaced.
-    pub(super) corruption: Option<Corruption>,
+    /// The first bad page of the database, until that is discarded or replaced.
+    pub(super) corruption: Option<String>,
+    pub(super) diverged: DivergedState,
+    /// Whether this node needs a repair, and the last heartbeat of the current leader offered it.
+    pub(super) is_repair_offered: bool,
     /// The number of times that each member was readmitted to the quorum after it lost its data.
     pub(super) data_losses: DataLossHistory,
     lone_founder: LoneFounder,
@@ -82,7 +89,7 @@ impl DataState {
             Some(DatabaseState::Lost(description)) => (Some(description.clone()), None),
             Some(DatabaseState::Corrupt(description)) => (
                 Some(format!("the database is too corrupt to be opened: {description}")),
-                Some(Corruption::new(description.clone())),
+                Some(description.clone()),
             ),
             _ => (None, None),
         };
@@ -97,6 +104,8 @@ impl DataState {
             divergence: meta.divergence.clone(),
             lost_database: lost_database.map(LostDatabase::AtStartup),
             corruption,
+            diverged: DivergedState::new(meta.hash_differed_at),
+            is_repair_offered: false,
             data_losses: DataLossHistory::default(),
             lone_founder: LoneFounder::default(),
         }

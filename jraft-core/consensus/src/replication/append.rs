@@ -365,7 +365,7 @@ impl NodeState {
         if request.kind == AppendKind::Heartbeat {
             self.record_health_from_heartbeat(request, now);
             self.record_announced_common_version(request);
-            self.set_repair_offered(request.offers_repair);
+            self.set_repair_offered(request.offers_repair, now);
         }
         self.follow_group_time(request, now);
     }

@@ -66,6 +66,7 @@ impl NodeState {
         meta.min_last_index = self.persist.pending_log_reset.map_or(LogIndex::ZERO, LogIndex::prev);
         meta.start_method = Some(self.setup.start_method);
         meta.divergence = self.data.divergence.clone();
+        meta.hash_differed_at = self.data.diverged.hash_differed_at;
         meta
     }
 

@@ -89,6 +89,11 @@ impl NodeState {
             }
             SnapshotEvent::Published { last, bytes } => self.on_published(last, bytes, step),
             SnapshotEvent::Loaded => self.complete_install(step),
+            SnapshotEvent::SetAside(result) => {
+                self.snapshots.job = None;
+                self.on_state_set_aside(job_id, result, step);
+                self.retry_snapshot_requests(step);
+            }
             SnapshotEvent::NotSupported => {
                 self.snapshots.supported = false;
                 self.on_snapshot_failed(Reason::SnapshotsUnsupported, step);
@@ -139,7 +144,7 @@ impl NodeState {
             if let Some(checkpoints) = &mut self.snapshots.checkpoints {
                 checkpoints.replay_until = LogId::NONE;
             }
-            self.on_replacement_published();
+            self.on_replacement_published(step.now);
             step.push(Effect::LoadSnapshot(job_id));
         } else {
             self.complete_install(step);

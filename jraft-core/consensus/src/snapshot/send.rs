@@ -144,7 +144,7 @@ impl NodeState {
     /// A database is captured only when its transfer starts (`node/snapshot/transfer.rs`), so that
     /// a waiting transfer holds no view of it.
     pub(crate) fn snapshot_to_send(&self, applied: LogIndex, step: &Step) -> Option<LogIndex> {
-        if !self.has_database() {
+        if !self.has_database() && !self.has_diverged_state() {
             return Some(self.snapshots.last.index);
         }
         if self.can_provide_snapshot(step.now) && self.snapshots.can_capture(applied) {

@@ -21,8 +21,8 @@
 //! quorum has persisted everything that it discards. A peer that has the entry may be the only
 //! possible successor of the leader. It needs no snapshot, and acknowledges it without a download.
 //!
-//! A corrupt database is discarded only while the leader offers its repair, but then even if the
-//! log has that entry (`recovery/corrupt_database.rs`).
+//! A corrupt database is discarded only while the leader offers its repair. During an offer, any
+//! database is discarded even if the log has that entry (`recovery/repair.rs`).
 
 use std::time::Duration;
 
@@ -63,8 +63,7 @@ impl NodeState {
         install.is_imported = true;
         let follows_sender = self.role == Role::Follower && install.term == self.term;
         let last = install.last;
-        let lacks_offer =
-            self.data.corruption.is_some() && self.corruption_under_repair().is_none();
+        let lacks_offer = self.data.corruption.is_some() && !self.data.is_repair_offered;
         if follows_sender && self.needs_snapshot_at(last) && !lacks_offer {
             self.on_database_discarded();
             step.push(Effect::ImportDatabase(job_id));

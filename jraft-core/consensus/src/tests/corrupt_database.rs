@@ -71,7 +71,7 @@ fn peers_are_repaired_one_at_a_time() {
     assert_eq!(awaiting_members(&group), [1]);
     assert!(group.members[0].database_checks.is_empty());
 
-    send(&mut group, 1, Event::DatabaseReplaced);
+    send(&mut group, 1, Event::StateReplaced);
     run(&mut group, 1000);
     end_check(&mut group, Ok(()));
     assert_eq!(awaiting_members(&group), [2]);

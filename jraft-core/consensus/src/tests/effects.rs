@@ -123,6 +123,7 @@ impl Group {
                 member.disk.change_durably(|image| image.compact(first_kept));
                 self.checker.stats.compactions += 1;
             }
+            Effect::Repair(repair) => member.repair_steps.push(repair),
             Effect::CheckDatabase(term) => member.database_checks.push(term),
             Effect::ReserveFetchSlot { .. } | Effect::ImportDatabase(_) => {
                 panic!("Group has neither slots nor streams")

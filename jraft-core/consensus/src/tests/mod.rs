@@ -13,6 +13,7 @@ mod data_loss;
 mod deferred;
 mod directories;
 mod disk;
+mod diverged_state;
 mod early_campaign;
 mod effects;
 mod elections;

@@ -97,6 +97,8 @@ pub(super) struct Member {
     pub(super) rounds: Vec<Round>,
     /// The terms for which it has started a check of its database. A test completes them.
     pub(super) database_checks: Vec<Term>,
+    /// The steps of a repair that the test has yet to play.
+    pub(super) repair_steps: Vec<crate::effect::RepairStep>,
     /// The last entry and the length of each batch that the node has appended.
     pub(super) appended_batches: Vec<(LogId, u64)>,
     pub(super) linearizable_reads: Vec<PendingRead>,
@@ -539,6 +541,7 @@ impl Member {
             pending_tasks: VecDeque::new(),
             rounds: Vec::new(),
             database_checks: Vec::new(),
+            repair_steps: Vec::new(),
             appended_batches: Vec::new(),
             linearizable_reads: Vec::new(),
             calls: Vec::new(),

@@ -94,8 +94,9 @@ pub struct MemberReport {
     /// Whether it has recently given up the leadership because of a problem of its own. Only set in
     /// heartbeat responses.
     pub is_quarantined: bool,
-    /// Whether it has found its database corrupt. Only set in heartbeat responses.
-    pub is_corrupt: bool,
+    /// Whether it asks for a repair, because its database is corrupt or its state has diverged. Only
+    /// set in heartbeat responses.
+    pub needs_repair: bool,
 }
 
 /// A member's measurements of its links and its disk, by which a leader compares the voters.

@@ -50,12 +50,12 @@ options! {
         /// The interval between periodic snapshots; 0 or less disables them (seconds; SOFAJRaft:
         /// 3600).
         snapshot_interval_secs: i64 = 3600, -JAVA_INT_MAX..=JAVA_INT_MAX;
-        /// The interval between state hash checks, in which the leader compares the states of all
-        /// members; 0 disables them. The first check runs an hour after the election, or after this
-        /// interval if it is shorter. A check is skipped if it would delay commands by 200 ms or
-        /// more. Groups started with `start` are not checked, because a raw state machine may
-        /// write different snapshot files for equal states, which would give different hashes
-        /// (seconds; not in SOFAJRaft).
+        /// The longest interval between state hash checks, in which the leader compares the states
+        /// of all members; 0 disables them, and the comparison of replies. A state that changes is
+        /// checked every minute, or less often if that would take over 2.5 % of a processor. A
+        /// database is verified at this interval even if it is idle. Groups started with `start`
+        /// are not checked, because a raw state machine may write different snapshot files for
+        /// equal states (seconds; not in SOFAJRaft).
         hash_check_interval_secs: u64 = 86_400, 0..=JAVA_INT_MAX;
         /// The minimum number of entries applied between two snapshots (entries; SOFAJRaft: 0).
         snapshot_log_index_margin: u64 = 0, 0..=JAVA_INT_MAX;

@@ -186,6 +186,8 @@ pub struct StablePbMeta {
     pub start_method: ::core::option::Option<u64>,
     #[prost(string, optional, tag = "113")]
     pub confirmed_as: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "116")]
+    pub hash_differed_at: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocalFileMeta {

@@ -21,6 +21,7 @@ pub use table::{
 };
 pub use uri::SnapshotUri;
 
+use crate::entity::LogIndex;
 use crate::storage::StorageError;
 
 /// Stores the snapshots of one node.
@@ -86,6 +87,29 @@ pub trait SnapshotStorage: Send + 'static {
     ///
     /// Returns [`StorageError::Io`] if the change cannot be persisted.
     fn finish_install(&mut self) -> Result<(), StorageError>;
+
+    /// Keeps a sealed draft for the operator, and deletes the one that it has kept before.
+    ///
+    /// The draft holds a state that has diverged, and that a snapshot from the leader is about to
+    /// replace. The node never reads it. The default implementation discards it.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Io`] or [`StorageError::Full`] if the draft cannot be kept. The
+    /// state is then not replaced.
+    fn set_aside(&mut self, _draft: Box<dyn SnapshotDraft>) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    /// Returns the last index of the draft that was [set aside](Self::set_aside), if it still
+    /// exists. The default implementation returns `None`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Io`] if the storage cannot be read.
+    fn index_set_aside(&mut self) -> Result<Option<LogIndex>, StorageError> {
+        Ok(None)
+    }
 
     /// Saves a dump of the node's flight recorder as a small text file.
     ///

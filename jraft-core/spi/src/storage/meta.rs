@@ -68,6 +68,10 @@ pub struct RaftMeta {
     /// has seeds. It keeps a removed member from joining again.
     #[doc(hidden)]
     pub confirmed_as: Option<PeerId>,
+    /// The index at which the node's state hash has differed from the group's, or 0. Until a repair
+    /// clears this, the node's state machine is halted.
+    #[doc(hidden)]
+    pub hash_differed_at: LogIndex,
 }
 
 /// Records that a leader sent an entry that conflicts with an entry committed on this node.
@@ -123,6 +127,7 @@ impl RaftMeta {
             diverged_index: self.divergence.as_ref().map(|divergence| divergence.index.0),
             start_method: self.start_method.map(|method| method as u64),
             confirmed_as: self.confirmed_as.as_ref().map(PeerId::to_string),
+            hash_differed_at: Some(self.hash_differed_at.0).filter(|index| *index != 0),
             checksum: None,
         };
         let mut bytes = message.encode_to_vec();
@@ -153,6 +158,7 @@ impl RaftMeta {
         meta.incarnation = message.incarnation.unwrap_or_default();
         meta.lost_data = message.lost_data.unwrap_or_default();
         meta.min_last_index = LogIndex(message.min_last_index.unwrap_or_default());
+        meta.hash_differed_at = LogIndex(message.hash_differed_at.unwrap_or_default());
         if let Some(number) = message.start_method {
             let unknown = || malformed(format!("unknown start method {number}"));
             meta.start_method = Some(StartMethod::from_number(number).ok_or_else(unknown)?);
@@ -212,6 +218,7 @@ mod tests {
             min_last_index: LogIndex(6),
             start_method: Some(StartMethod::App),
             confirmed_as: Some("d:1".parse().unwrap()),
+            hash_differed_at: LogIndex(4),
             divergence: Some(LogDivergence { leader: "c:1".parse().unwrap(), index: LogIndex(8) }),
         }
     }
@@ -229,7 +236,10 @@ mod tests {
             \x63\x3a\x31\xb8\x06\x08\xc8\x06\x05\xc8\x06\x04\xd2\x06\x03\x62\
             \x3a\x31\xd8\x06\x02\xe8\x06\x02\xf8\x06\x01\x80\x07\x06\
             \x8a\x07\x03\x64\x3a\x31\xe5\x06\xce\x73\x11\xe6";
-        assert_eq!(all_fields().encode(), expected);
+        let first_fields = RaftMeta { hash_differed_at: LogIndex::ZERO, ..all_fields() };
+        assert_eq!(first_fields.encode(), expected);
+        let bytes = all_fields().encode();
+        assert_eq!(&bytes[expected.len() - 6..][..3], b"\xa0\x07\x04");
     }
 
     #[test]

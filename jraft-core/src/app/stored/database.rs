@@ -21,8 +21,8 @@ use crate::command::wire::get_bytes;
 use crate::node::{AppPart, AppStatus, CallTimer, Node};
 use crate::service::Location;
 use crate::state_machine::{
-    ApplyContext, ApplyError, DATABASE_FILE, Database, EntryWrites, GroupTime, PendingSync,
-    Position, RoundEvaluator, SaveSnapshot, SnapshotReader, SnapshotWriter, can_retry,
+    ApplyContext, ApplyError, CheckDepth, DATABASE_FILE, Database, EntryWrites, GroupTime,
+    PendingSync, Position, RoundEvaluator, SaveSnapshot, SnapshotReader, SnapshotWriter, can_retry,
     is_corruption,
 };
 use crate::sync::atomic::{AtomicBool, Ordering};
@@ -319,8 +319,10 @@ fn check_consumed(input: &mut dyn BufRead) -> io::Result<()> {
 
 /// Writes `view` into a stream or a hash check.
 fn export<S: Store>(view: &S::View, writer: &mut SnapshotWriter<'_>) -> io::Result<()> {
-    if writer.is_hash_check() {
-        S::verify(view)?;
+    if let Some(depth) = writer.hash_check {
+        if depth == CheckDepth::Thorough {
+            S::verify(view)?;
+        }
         return S::export_for_hash(view, &mut writer.create(DATABASE_FILE)?);
     }
     S::export(view, &mut writer.create(DATABASE_FILE)?)
@@ -410,6 +412,9 @@ impl<A: StoredApp> Database for StoredDatabase<A> {
                         return Err(format!("cannot store its writes, because {reason}").into());
                     }
                     let describe = |error| format!("cannot store its writes: {error}");
+                    if error.kind() == io::ErrorKind::InvalidInput {
+                        return Err(ApplyError::divergence(describe(error)));
+                    }
                     retry.wait_after(error).map_err(describe)?;
                 }
             }

@@ -254,7 +254,7 @@ pub trait Store: Send + Sync + 'static {
     }
 
     /// Checks what an [`export`](Self::export) does not read, such as indexes. Called in the
-    /// background for each hash check, and before this member repairs a corrupt one. The default
+    /// background for each thorough hash check, and before this member repairs another. The default
     /// checks nothing.
     ///
     /// All members run this at the same entry. If they could all find the same thing, report it in

@@ -1,32 +1,24 @@
-//! The client side of the state hash check, which detects replicas whose states have diverged.
+//! The messages of the hash check RPC, and its client.
 //!
-//! 1. The leader appends a hash check entry to the log ([`HashCheckRequest::Start`]).
-//! 2. On applying that entry, each member hashes the snapshot encoding of its state.
-//! 3. The checker polls every member for the hash at that index ([`HashCheckRequest::Poll`]).
-//! 4. On a mismatch, the checker notifies all members ([`HashCheckRequest::Diverged`]). A later
-//!    leader can then still report the divergence.
-//!
-//! Both `CliService::check_hash` and the leader's periodic check use [`HashChecker`]. SOFAJRaft has
-//! no equivalent.
+//! Both `CliService::check_hash` and the leader's own checks use [`HashChecker`].
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use jraft_consensus::Halted;
 use jraft_spi::env::Env;
 use jraft_spi::rpc::RaftClientService;
-use jraft_spi::{Configuration, GroupId, LogIndex, PeerId, RaftError, Status};
+use jraft_spi::{GroupId, LogIndex, PeerId, RaftError, Status, Term};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::result::{HashCheck, HashContext, StateHash, StateHashes};
 use crate::service::admin::codec::{decode, encode};
 use crate::service::admin::{REQUEST_TIMEOUT, rpc_status};
 
 /// The maximum time for a member to apply the entry and hash its state.
-const HASH_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const HASH_TIMEOUT: Duration = Duration::from_secs(600);
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns the name of the hash check RPC. The name includes the group and the peer ID, because
@@ -42,12 +34,16 @@ pub(crate) enum HashCheckRequest {
     Start,
     /// Requests the member's recent hashes. The response is a [`HashProgress`].
     Poll,
-    /// Reports a mismatch at `index`. The response is `()`.
+    /// Requests the member's recent sums. The response is a `recent::MemberSums`.
+    Recent,
+    /// Reports a mismatch that was first found at `index`, and that no repair will end. A later
+    /// leader can then still report it. The response to this and the next two is `()`.
     Diverged { index: LogIndex, message: String },
+    /// Reports that this mismatch has ended.
+    Matched,
+    /// The leader of `term` tells the member that its state at `index` is wrong, and how.
+    Repair { term: Term, index: LogIndex, cause: String },
 }
-
-/// The recent hashes of one member, by the index of the hash check entry.
-pub(crate) type StateHashes = BTreeMap<LogIndex, StateHash>;
 
 /// The response to [`HashCheckRequest::Poll`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -59,6 +55,8 @@ pub(crate) struct HashProgress {
     /// Set if the member's state machine has stopped applying entries because of an error.
     pub(crate) halted: Option<Halted>,
     pub(crate) hashes: StateHashes,
+    #[serde(default)]
+    pub(crate) contexts: BTreeMap<LogIndex, HashContext>,
 }
 
 impl HashProgress {
@@ -77,43 +75,6 @@ impl HashProgress {
     }
 }
 
-/// The hash of one member's state at one log index.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum StateHash {
-    /// The member is still computing the hash.
-    Pending,
-    /// The member has computed the hash.
-    Computed {
-        /// The member's `App::VERSION`, or the schema version of a `StoredApp`. Hashes from
-        /// different versions are not comparable.
-        app_version: u32,
-        /// The name, length and checksum of each file of the encoded state.
-        hash: String,
-    },
-    /// No hash is available, for the given reason.
-    Unavailable(String),
-}
-
-impl StateHash {
-    const fn is_computed(&self) -> bool {
-        matches!(self, Self::Computed { .. })
-    }
-}
-
-/// The result of [`CliService::check_hash`](crate::admin::CliService::check_hash):
-/// the state hashes of all members at one log index.
-#[non_exhaustive]
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HashCheck {
-    /// The index at which the states were hashed.
-    pub index: LogIndex,
-    /// The hash of each voter and learner.
-    pub members: BTreeMap<PeerId, StateHash>,
-    /// The index of the latest earlier check at which all hashes matched.
-    pub last_match: Option<LogIndex>,
-}
-
 /// Collects the state hashes of a group's members.
 pub(crate) struct HashChecker<'a> {
     pub(crate) env: &'a Env,
@@ -122,29 +83,49 @@ pub(crate) struct HashChecker<'a> {
 }
 
 impl HashChecker<'_> {
-    /// Waits until each member has hashed its state at `index`, or has failed to.
-    pub(crate) async fn collect(&self, members: &Configuration, index: LogIndex) -> HashCheck {
-        let requests = FuturesUnordered::new();
-        for peer in members.peers().iter().chain(members.learners()) {
-            requests.push(async move {
-                let hashes = self.poll_hashes(peer, index).await.unwrap_or_else(|reason| {
-                    BTreeMap::from([(index, StateHash::Unavailable(reason))])
-                });
-                (peer.clone(), hashes)
-            });
+    /// Waits until each member has hashed its state at `index`, or has failed to. A member has
+    /// `max_lag` to reach that entry.
+    pub(crate) async fn collect(
+        &self,
+        members: impl IntoIterator<Item = &PeerId>,
+        index: LogIndex,
+        max_lag: Duration,
+    ) -> HashCheck {
+        let mut requests = FuturesUnordered::new();
+        for peer in members {
+            requests.push(async move { (peer, self.poll_hashes(peer, index, max_lag).await) });
         }
-        HashCheck::new(index, requests.collect().await)
+        let mut by_peer = BTreeMap::new();
+        let mut contexts = BTreeMap::new();
+        while let Some((peer, result)) = requests.next().await {
+            let hashes = match result {
+                Ok(mut progress) => {
+                    contexts
+                        .extend(progress.contexts.remove(&index).map(|own| (peer.clone(), own)));
+                    progress.hashes
+                }
+                Err(reason) => BTreeMap::from([(index, StateHash::Unavailable(reason))]),
+            };
+            by_peer.insert(peer.clone(), hashes);
+        }
+        HashCheck::new(index, by_peer, contexts)
     }
 
-    /// Notifies all members of a mismatch. Failures are ignored, because the next check sends the
-    /// notification again.
-    pub(crate) async fn broadcast_divergence(&self, members: &Configuration, check: &HashCheck) {
-        let request = HashCheckRequest::Diverged { index: check.index, message: check.to_string() };
+    /// Sends a request without a result to all `members`. Returns whether all have accepted it.
+    pub(super) async fn broadcast(
+        &self,
+        members: impl IntoIterator<Item = &PeerId>,
+        request: &HashCheckRequest,
+    ) -> bool {
         let mut requests = FuturesUnordered::new();
-        for peer in members.peers().iter().chain(members.learners()) {
-            requests.push(self.call::<()>(peer, &request));
+        for peer in members {
+            requests.push(self.call::<()>(peer, request));
         }
-        while requests.next().await.is_some() {}
+        let mut have_all_accepted = true;
+        while let Some(result) = requests.next().await {
+            have_all_accepted &= result.is_ok();
+        }
+        have_all_accepted
     }
 
     pub(crate) async fn call<T: DeserializeOwned>(
@@ -167,139 +148,29 @@ impl HashChecker<'_> {
     }
 
     /// Polls until the member has a result for `index`, and returns all its recent hashes.
-    async fn poll_hashes(&self, peer: &PeerId, index: LogIndex) -> Result<StateHashes, String> {
-        let deadline = self.env.clock.now() + HASH_TIMEOUT;
+    async fn poll_hashes(
+        &self,
+        peer: &PeerId,
+        index: LogIndex,
+        max_lag: Duration,
+    ) -> Result<HashProgress, String> {
+        let started_at = self.env.clock.now();
         loop {
             let response = self.call(peer, &HashCheckRequest::Poll).await;
             let progress: HashProgress = response.map_err(|error| error.to_string())?;
             if let Some(reason) = progress.unavailable_reason(index) {
                 return Err(reason);
             }
-            if progress.hashes.get(&index).is_some_and(|hash| *hash != StateHash::Pending) {
-                return Ok(progress.hashes);
-            }
-            if self.env.clock.now() >= deadline {
-                return Err(format!("no hash for index {index} within {HASH_TIMEOUT:?}"));
+            let timeout = match progress.hashes.get(&index) {
+                None => max_lag,
+                Some(StateHash::Pending) => HASH_TIMEOUT.max(max_lag),
+                Some(_) => return Ok(progress),
+            };
+            if self.env.clock.now().since(started_at) >= timeout {
+                return Err(format!("no hash for index {index} within {timeout:?}"));
             }
             self.env.sleep(POLL_INTERVAL).await;
         }
-    }
-}
-
-impl HashCheck {
-    fn new(index: LogIndex, by_peer: BTreeMap<PeerId, StateHashes>) -> Self {
-        let last_match = last_match_before(index, &by_peer);
-        let mut members = BTreeMap::new();
-        for (peer, mut hashes) in by_peer {
-            members.insert(peer, hashes.remove(&index).unwrap_or(StateHash::Pending));
-        }
-        Self { index, members, last_match }
-    }
-
-    /// Returns one list of members for each distinct pair of application version and hash, longest
-    /// list first. Members without a hash are omitted.
-    pub fn states(&self) -> Vec<Vec<&PeerId>> {
-        let mut states: BTreeMap<_, Vec<&PeerId>> = BTreeMap::new();
-        for (peer, hash) in &self.members {
-            if let StateHash::Computed { app_version, hash, .. } = hash {
-                states.entry((app_version, hash)).or_default().push(peer);
-            }
-        }
-        let mut states: Vec<_> = states.into_values().collect();
-        states.sort_by_key(|peers| Reverse(peers.len()));
-        states
-    }
-
-    /// Returns whether the hashes differ although all members run the same application version.
-    /// Different versions may encode the same state differently.
-    pub fn has_diverged(&self) -> bool {
-        self.states().len() > 1 && self.app_versions().len() == 1
-    }
-
-    /// Returns whether every member returned a hash and all hashes match.
-    pub fn is_consistent(&self) -> bool {
-        self.states().len() == 1 && self.members.values().all(StateHash::is_computed)
-    }
-
-    /// Returns each application version in use, with one member that runs it.
-    fn app_versions(&self) -> BTreeMap<u32, &PeerId> {
-        let mut versions = BTreeMap::new();
-        for (peer, hash) in &self.members {
-            if let StateHash::Computed { app_version, .. } = hash {
-                versions.insert(*app_version, peer);
-            }
-        }
-        versions
-    }
-}
-
-/// Returns the index of the latest check before `end` at which all members computed the same hash.
-fn last_match_before(end: LogIndex, by_peer: &BTreeMap<PeerId, StateHashes>) -> Option<LogIndex> {
-    let first_hashes = by_peer.values().next()?;
-    for (index, hash) in first_hashes.range(..end).rev() {
-        if hash.is_computed() && by_peer.values().all(|hashes| hashes.get(index) == Some(hash)) {
-            return Some(*index);
-        }
-    }
-    None
-}
-
-impl fmt::Display for HashCheck {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let index = self.index;
-        match &self.states()[..] {
-            [] => write!(f, "no member returned a state hash at index {index}")?,
-            [peers] if peers.len() == 1 => {
-                write!(f, "only {} returned a state hash at index {index}", peers[0])?;
-            }
-            [peers] => write!(f, "{} have the same state at index {index}", format_peers(peers))?,
-            _ if self.app_versions().len() > 1 => {
-                for (version, peer) in self.app_versions() {
-                    write!(f, "{peer} runs application version {version}; ")?;
-                }
-                f.write_str("retry when all members run the same version")?;
-            }
-            [largest, others @ ..] => {
-                for other in others {
-                    // Only a larger set of members shows that the others are the odd ones out.
-                    let verb = if other.len() < largest.len() { "diverged" } else { "differed" };
-                    let subject = format_peers(other);
-                    write!(
-                        f,
-                        "{subject} {verb} from {} at index {index}; ",
-                        format_peers(largest)
-                    )?;
-                }
-                if others.iter().any(|other| other.len() == largest.len()) {
-                    f.write_str("there is no majority; ")?;
-                }
-                match self.last_match {
-                    Some(index) => write!(f, "all states matched at index {index}")?,
-                    None => f.write_str("no earlier match is known")?,
-                }
-                f.write_str(DIVERGENCE_HINT)?;
-            }
-        }
-        for (peer, hash) in &self.members {
-            if let StateHash::Unavailable(reason) = hash {
-                write!(f, "\n{peer}: {reason}")?;
-            }
-        }
-        Ok(())
-    }
-}
-
-const DIVERGENCE_HINT: &str = ". Check that all members run the same binary and started from the \
-    same state and migrations, and that SQL functions and the `apply` of an `App` do not depend \
-    on clocks, random numbers or `HashMap` order. See docs/tasks/divergence.md#state-divergence";
-
-/// Formats peers as `a, b and c`.
-fn format_peers(peers: &[&PeerId]) -> String {
-    let names: Vec<String> = peers.iter().map(|peer| peer.to_string()).collect();
-    match &names[..] {
-        [] => String::new(),
-        [only] => only.clone(),
-        [first @ .., last] => format!("{} and {last}", first.join(", ")),
     }
 }
 
@@ -307,56 +178,11 @@ fn format_peers(peers: &[&PeerId]) -> String {
 mod tests {
     use super::*;
 
-    /// Returns a member's recent hashes: the given strings at log indexes 1, 2 and so on, all
-    /// computed by application version `app_version`.
-    fn hashes(app_version: u32, hashes: &[&str]) -> StateHashes {
-        let computed = |hash: &&str| StateHash::Computed { app_version, hash: (*hash).to_owned() };
-        (1..).map(LogIndex).zip(hashes.iter().map(computed)).collect()
-    }
-
-    /// Returns the result of a check at `index`, given the hashes of `a:1`, `b:1` and `c:1`.
-    fn check<const N: usize>(index: u64, members: [StateHashes; N]) -> HashCheck {
-        let peers = ["a:1", "b:1", "c:1"].map(|peer| peer.parse().unwrap());
-        HashCheck::new(LogIndex(index), peers.into_iter().zip(members).collect())
-    }
-
-    #[test]
-    fn message_names_diverged_member_and_last_match() {
-        let majority = hashes(1, &["x", "y", "z"]);
-        let check = check(3, [majority.clone(), majority, hashes(1, &["x", "u", "v"])]);
-        let expected = "c:1 diverged from a:1 and b:1 at index 3; all states matched at index 1";
-        assert_eq!(check.to_string(), format!("{expected}{DIVERGENCE_HINT}"));
-        assert!(check.has_diverged() && !check.is_consistent());
-    }
-
-    #[test]
-    fn message_blames_no_member_of_a_tie() {
-        let message = check(1, [hashes(1, &["x"]), hashes(1, &["y"])]).to_string();
-        let expected = "b:1 differed from a:1 at index 1; there is no majority";
-        assert!(message.starts_with(expected), "{message}");
-    }
-
-    #[test]
-    fn missing_hash_is_neither_divergence_nor_success() {
-        let missing = BTreeMap::from([(LogIndex(1), StateHash::Unavailable("timeout".into()))]);
-        let check = check(1, [hashes(1, &["z"]), hashes(1, &["z"]), missing]);
-        assert!(!check.has_diverged() && !check.is_consistent());
-        assert_eq!(check.to_string(), "a:1 and b:1 have the same state at index 1\nc:1: timeout");
-    }
-
-    #[test]
-    fn different_app_versions_are_not_compared() {
-        let check = check(1, [hashes(1, &["x"]), hashes(2, &["y"])]);
-        let expected = "a:1 runs application version 1; b:1 runs application version 2; \
-                    retry when all members run the same version";
-        assert_eq!(check.to_string(), expected);
-        assert!(!check.has_diverged());
-    }
-
     #[test]
     fn skipped_entry_or_halt_makes_hash_unavailable() {
+        let hashes = BTreeMap::from([(LogIndex(1), StateHash::Pending)]);
         let mut progress =
-            HashProgress { applied: LogIndex(9), halted: None, hashes: hashes(1, &["x"]) };
+            HashProgress { applied: LogIndex(9), halted: None, hashes, contexts: BTreeMap::new() };
         assert_eq!(progress.unavailable_reason(LogIndex(1)), None);
         assert_eq!(progress.unavailable_reason(LogIndex(10)), None);
         let reason = progress.unavailable_reason(LogIndex(9)).unwrap();

@@ -227,7 +227,7 @@ impl RoundBuilder<'_> {
         EvaluationContext {
             entry: ApplyContext::new(id, self.time, self.versions.app_version),
             protocol_version: self.versions.protocol_version,
-            has_mixed_engines: false,
+            has_mixed_engines: self.leader.forwarding.has_mixed_engines(),
             seed: u128::from((self.seeds)()) << 64 | u128::from((self.seeds)()),
             max_bytes: self.node.max_payload_bytes().saturating_sub(overhead),
             timeout: Duration::from_millis(self.node.options.evaluation_timeout_ms),

@@ -104,7 +104,7 @@ impl HostedMachine for StoredHost {
                 return Err(self.library.fail_batch(entries, error));
             }
         }
-        self.library.finish_batch(entries, self.database.wake_at());
+        self.library.finish_batch(entries, self.database.wake_at(), /* reply_shapes */ None);
         Ok(())
     }
 
@@ -146,8 +146,7 @@ impl HostedMachine for StoredHost {
     }
 
     fn export(&mut self) -> Option<SaveSnapshot> {
-        let export = self.library.forwarding.measure_snapshot_encoding(|| self.database.export());
-        Some(self.library.append_to(export))
+        Some(self.library.append_to(self.database.export()))
     }
 
     fn import(&mut self, last: &ConfigurationEntry, input: &mut dyn BufRead) -> io::Result<()> {
@@ -159,7 +158,7 @@ impl HostedMachine for StoredHost {
         self.check_replaceable(snapshot.members())?;
         let metadata = self.library.read(snapshot)?;
         self.load_database(snapshot, metadata.time, metadata.versions)?;
-        self.library.restore(metadata, self.database.wake_at());
+        self.library.restore(metadata, snapshot.last().index, self.database.wake_at());
         Ok(())
     }
 
@@ -186,7 +185,11 @@ impl HostedMachine for StoredHost {
             } else {
                 self.replay_next(entry, entries)?;
             }
-            self.library.finish_batch(entries, self.database.wake_at());
+            self.library.finish_batch(
+                entries,
+                self.database.wake_at(),
+                /* reply_shapes */ None,
+            );
             Ok(())
         })?;
         self.load_database(snapshot, self.library.time, self.library.forwarding.recorded_versions())
@@ -194,7 +197,7 @@ impl HostedMachine for StoredHost {
 
     fn resume(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         let metadata = self.library.read(snapshot)?;
-        self.library.restore(metadata, self.database.wake_at());
+        self.library.restore(metadata, snapshot.last().index, self.database.wake_at());
         Ok(())
     }
 

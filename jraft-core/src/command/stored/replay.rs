@@ -11,10 +11,11 @@ use jraft_spi::{LogEntry, LogId, LogIndex, RaftError, Status, Term};
 use super::StoredHost;
 use super::entry::{EvaluatedEntry, Verdict};
 use crate::command::envelope::{Content, RequestKey};
-use crate::command::library_state::{APPLIED_TOO_LATE, catch_panic};
+use crate::command::hash_check::hashing::APPLIED_TOO_LATE;
+use crate::command::library_state::catch_panic;
 use crate::command::result::CommandResult;
 use crate::node::AppPart;
-use crate::state_machine::{ApplyContext, ApplyError, Entries, EntryWrites};
+use crate::state_machine::{ApplyContext, ApplyError, CheckDepth, Entries, EntryWrites};
 
 impl StoredHost {
     /// Applies the next entries in one transaction. Advances `entries` only past the applied ones,
@@ -42,7 +43,7 @@ impl StoredHost {
         for (entry, &LogEntry { id, .. }) in batch.into_iter().zip(remaining) {
             let is_rejected = matches!(entry.verdict, Verdict::Rejected(_));
             match self.record_entry(entry, id) {
-                Content::HashCheck => self.start_hashing(id.index)?,
+                Content::HashCheck(depth) => self.start_hashing(id.index, depth)?,
                 Content::RaiseVersion(_) if is_rejected => self.log_failed_migration(id.term),
                 _ => {}
             }
@@ -61,7 +62,7 @@ impl StoredHost {
         let batch = decode_batch(remaining)?;
         self.version_after(&batch[0])?;
         for (entry, &LogEntry { id, .. }) in batch.into_iter().zip(remaining) {
-            if let Content::HashCheck = self.record_entry(entry, id) {
+            if let Content::HashCheck(_) = self.record_entry(entry, id) {
                 self.library.skip_hashing(id.index, APPLIED_TOO_LATE);
             }
             entries.skip_applied(1);
@@ -126,15 +127,18 @@ impl StoredHost {
         envelope.content
     }
 
-    fn start_hashing(&mut self, index: LogIndex) -> Result<(), ApplyError> {
+    fn start_hashing(&mut self, index: LogIndex, depth: CheckDepth) -> Result<(), ApplyError> {
         // A database does not depend on the binary, so members are comparable during an upgrade.
-        self.library.start_hashing(index, self.library.version, || Some(self.database.export()))
+        self.library
+            .start_hashing(index, depth, self.library.version, |_| Some(self.database.export()))
     }
 
     /// Records the key and the reply of a command, and collects the result for a local caller.
     fn complete_command(&mut self, entry: EvaluatedEntry, index: LogIndex) {
         let EvaluatedEntry { envelope, fingerprint, verdict } = entry;
         let owner = envelope.owner;
+        // The reply is in the entry, so it cannot differ.
+        self.library.count_command(index, &envelope, /* reply_digest */ 0);
         if let (Some(key), Verdict::Applied { reply, .. }) = (envelope.key, &verdict) {
             match key {
                 RequestKey::Id(id) => self.library.dedup.record(id, index, owner.bind(fingerprint)),
@@ -224,5 +228,5 @@ fn decode_batch(log_entries: &[LogEntry]) -> Result<Vec<EvaluatedEntry>, ApplyEr
 
 /// Returns whether an entry needs the database at exactly its index, or changes its version.
 const fn needs_own_batch(entry: &EvaluatedEntry) -> bool {
-    matches!(entry.envelope.content, Content::HashCheck | Content::RaiseVersion(_))
+    matches!(entry.envelope.content, Content::HashCheck(_) | Content::RaiseVersion(_))
 }

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 
 use super::served::ServedSnapshot;
 use crate::node::{Node, NodeImpl};
+use crate::state_machine::CheckDepth;
 use crate::state_machine::log_file::{self, LOG_FILE};
 use crate::state_machine::{ApplyError, SaveSnapshot, SnapshotWriter};
 use crate::sync::Mutex;
@@ -43,7 +44,7 @@ impl NodeImpl {
             let _slot = node.event_loop.limits.sends.acquire(/* peer */ None).await;
             let result = node.capture(LogIndex(1)).await.and_then(|capture| {
                 let failure = |error| format!("the check of the database has failed: {error}");
-                let files = capture.save.hash(|_| Ok(()));
+                let files = capture.save.hash(CheckDepth::Thorough, |_| Ok(()));
                 files.map(drop).map_err(|error| Status::new(RaftError::EIO, failure(error)))
             });
             node.inbox.send(Event::DatabaseChecked(term, result));

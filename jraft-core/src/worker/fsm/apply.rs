@@ -8,6 +8,7 @@ use jraft_consensus::completion::{AcceptedTask, wrap_reply};
 use jraft_consensus::event::Event;
 use jraft_consensus::health::FsmMethod;
 use jraft_consensus::log::EntrySlice;
+use jraft_consensus::recovery::diverged_state::Evidence;
 use jraft_consensus::{Committed, Outcome};
 use jraft_spi::storage::{ReadLimit, StorageError};
 use jraft_spi::{ConfigurationEntry, EntryType, LogEntry, LogIndex, RaftError, Status, sim_point};
@@ -199,9 +200,11 @@ impl FsmWorker {
             result.unwrap_or_else(|panic| Err(ApplyError::from_panic("on_apply", &*panic)));
         let mut applied = yielded;
         let mut halted = None;
+        let mut has_diverged = false;
         if let Err(error) = result.and_then(|()| entries.check_consumed()) {
             let rolled_back = error.rolled_back() as u64;
             applied = LogIndex(yielded.0.saturating_sub(rolled_back)).max(published);
+            has_diverged = error.is_divergence();
             halted = Some(Self::halted_at_entry(applied.next(), &error.to_string()));
         }
         self.publish_applied(applied);
@@ -217,13 +220,12 @@ impl FsmWorker {
                 worker.complete_batch(batch, slots, applied, status.as_ref())
             });
         }
-        if let Some(halted) = halted {
-            self.halt(halted);
+        match halted {
+            Some(halted) if has_diverged => self.halt_diverged(halted, Evidence::Replay),
+            Some(halted) => self.halt(halted),
+            None => {}
         }
-        match status {
-            Some(error) => Err(error),
-            None => Ok(()),
-        }
+        status.map_or(Ok(()), Err)
     }
 
     /// Returns a slot for each entry of `batch`, with the entry's task if this node has it.

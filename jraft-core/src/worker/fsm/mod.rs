@@ -7,7 +7,7 @@
 //! If applying an entry fails or panics, the state machine halts until the node restarts, and the
 //! worker drops all later entries. The node keeps replicating and voting, since the quorum may need
 //! it, but rejects reads and saves no snapshots. A halted leader transfers leadership. If the
-//! database is corrupt, the halt also ends with a snapshot from the leader.
+//! database is corrupt or the state has diverged, the halt also ends with a snapshot from the leader.
 //!
 //! An *orphan* is a task that was still uncommitted when this node stepped down as leader. The
 //! worker keeps it until later entries determine its outcome, or until it times out.
@@ -94,6 +94,10 @@ pub(crate) struct FsmWorker {
     pub(super) error: Option<Status>,
     /// Set after a failed apply. The failed entry may be partially applied.
     pub(super) halted: Option<Halted>,
+    /// Whether the state has diverged and a copy of it is kept, so that a snapshot may end the halt.
+    is_replaceable: bool,
+    /// The last index of the snapshot that was loaded last.
+    loaded: LogIndex,
     /// Whether `on_leader_start` was called without a matching `on_leader_stop`.
     is_leader: bool,
     /// The tasks that were still uncommitted when this node stepped down as leader.
@@ -148,6 +152,8 @@ impl Worker for FsmWorker {
             // Boxed, because these futures would be a part of every idle worker.
             FsmCommand::Import(job_id) => Box::pin(self.import_download(job_id)).await,
             FsmCommand::LoadAtStartup(export) => Box::pin(self.load_at_startup(export)).await,
+            FsmCommand::HashDiffers(index, cause) => self.on_hash_differs(index, &cause),
+            FsmCommand::Repair(repair) => self.advance_repair(repair),
             FsmCommand::Resume => self.resume(),
             FsmCommand::LoadSnapshot(job_id) => self.load_snapshot(job_id),
             FsmCommand::Shutdown(sender) => {
@@ -193,6 +199,8 @@ impl FsmWorker {
             is_database_discarded: false,
             error: None,
             halted: None,
+            is_replaceable: false,
+            loaded: LogIndex::ZERO,
             is_leader: false,
             orphans: Orphans::default(),
             hasher: AppliedHasher::default(),
@@ -298,9 +306,13 @@ impl FsmWorker {
     /// callback other than `on_shutdown`, as the test `halted_state_machine_only_receives_shutdown`
     /// checks. The node keeps replicating and voting.
     pub(super) fn halt(&mut self, halted: Halted) {
+        self.halt_and_report(halted, Event::Halted);
+    }
+
+    fn halt_and_report(&mut self, halted: Halted, event: impl FnOnce(Halted) -> Event) {
         self.halted = Some(halted.clone());
         self.deliver_notice(&FsmNotice::Error(halted.reason.clone()));
-        self.inbox.send(Event::Halted(halted));
+        self.inbox.send(event(halted));
         // A database may have failed because of an fsync. Only a restart repairs that, and a halted
         // node saves no checkpoint that would notice it.
         if let Err(error) = self.sync_now()
@@ -398,6 +410,7 @@ mod database;
 mod evaluate;
 pub(crate) mod orphans;
 pub(crate) mod queue;
+mod repair;
 mod restore;
 pub(crate) mod snapshot;
 mod stream;

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use jraft_consensus::Outcome;
 use jraft_consensus::admission::rounds::Round;
 use jraft_consensus::completion::{AcceptedTask, Callback, Context, Done, DoneQueue};
-use jraft_consensus::effect::FsmNotice;
+use jraft_consensus::effect::{FsmNotice, RepairStep};
 use jraft_consensus::ids::JobId;
 use jraft_consensus::log::EntrySlices;
 use jraft_spi::{LogIndex, Status, Term};
@@ -61,6 +61,9 @@ pub(crate) enum FsmCommand {
     Capture(LogIndex, oneshot::Sender<Result<Capture, Status>>),
     /// Replace the database with the one that this job is downloading.
     Import(JobId),
+    /// Halt, because the state hash at this index differs from the group's. The text says how.
+    HashDiffers(LogIndex, String),
+    Repair(RepairStep),
     /// Load the snapshot that this job has installed.
     LoadSnapshot(JobId),
     /// Load the latest snapshot. If a restore has omitted its database, import this export first.
@@ -96,6 +99,8 @@ impl Work for FsmCommand {
             | Self::Resume
             | Self::Capture(..)
             | Self::Import(_)
+            | Self::HashDiffers(..)
+            | Self::Repair(_)
             | Self::LoadAtStartup(_)
             | Self::LoadSnapshot(_)
             | Self::Shutdown(_) => {}

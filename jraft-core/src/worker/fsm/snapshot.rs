@@ -105,9 +105,10 @@ impl FsmWorker {
         self.abandon_orphans(&replaced_by_snapshot_status(), |id| id.index <= last.id.index);
         self.replay_until = Position::NONE;
         self.continue_after(last);
-        if self.machine.start_method() == StartMethod::Stored {
-            self.halted = None;
-            self.inbox.send(Event::DatabaseReplaced);
+        self.loaded = self.applied;
+        self.is_replaceable = false;
+        if self.halted.take().is_some() || self.machine.start_method() == StartMethod::Stored {
+            self.inbox.send(Event::StateReplaced);
         }
         sim_point!("after snapshot load");
         self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
@@ -115,9 +116,9 @@ impl FsmWorker {
     }
 
     /// Returns whether a snapshot may replace the state. After a halt, that would hide the error
-    /// from the operator, unless the database is corrupt.
+    /// from the operator, unless the database is corrupt or a diverged state has been set aside.
     pub(super) fn accepts_snapshot(&self) -> bool {
-        self.halted.is_none() || self.machine.corruption().is_some()
+        self.halted.is_none() || self.is_replaceable || self.machine.corruption().is_some()
     }
 
     fn replace_state(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {

@@ -25,6 +25,10 @@ impl FsmWorker {
         if self.applied < min_index || self.is_replaying() || self.is_database_discarded {
             return Err(Status::new(RaftError::EBUSY, "the state machine is catching up"));
         }
+        self.capture_now()
+    }
+
+    pub(super) fn capture_now(&mut self) -> Result<Capture, Status> {
         sim_point!("before snapshot capture");
         let save = self.try_call(SAVE_METHOD, |machine| {
             machine.export().ok_or_else(|| "snapshots are not supported".into())

@@ -29,6 +29,7 @@ use jraft_spi::{ConfigurationEntry, GroupId, RaftError, Status, sim_point};
 use tokio::sync::oneshot;
 
 use self::activity::Saves;
+use self::diverged::DivergedState;
 use self::import::PendingImport;
 use self::spill::DatabaseDisk;
 use super::log::LogThread;
@@ -48,6 +49,8 @@ pub(crate) enum SnapshotCommand {
     /// Writes the captured state into a draft. The `ConfigurationEntry` holds the ID of the last
     /// included entry and the configuration at that entry.
     Save(JobId, ConfigurationEntry, SaveSnapshot),
+    /// Keeps a copy of a state that has diverged.
+    SetAside(JobId, Box<DivergedState>),
     /// Runs any other step of a job, such as downloading or publishing the draft.
     Work(JobId, SnapshotWork),
     /// Removes obsolete snapshots. Sent when a peer has finished downloading a snapshot from this
@@ -357,6 +360,10 @@ impl Worker for SnapshotWorker {
                 let draft = self.save(last, save);
                 self.store_draft(job_id, draft);
             }
+            SnapshotCommand::SetAside(job_id, state) => {
+                let result = self.set_aside(*state);
+                self.notify(job_id, SnapshotEvent::SetAside(result));
+            }
             // Boxed, because the future would be a part of every idle worker.
             SnapshotCommand::Work(job_id, work) => Box::pin(self.run_step(job_id, work)).await,
             SnapshotCommand::Prune => self.prune(),
@@ -511,6 +518,7 @@ impl SnapshotWorker {
 
 mod activity;
 mod buffer;
+pub(crate) mod diverged;
 pub(crate) mod export;
 pub(crate) mod fetch;
 pub(crate) mod frames;

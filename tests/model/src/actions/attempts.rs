@@ -20,6 +20,7 @@ impl State {
             |other: &Address| matches!(self.members[*other].role, Role::Candidate(_));
         let candidates = (0..self.group.size).filter(is_candidate);
         let kept_lengths = disk.snapshot..disk.log.len();
+        let senders = 0..self.leaderships.len() as LeadershipId;
         let sent = self.sent_entries();
         match kind {
             Kind::Campaign => actions.push(Campaign { member }),
@@ -35,10 +36,7 @@ impl State {
             }
             Kind::Propose => actions.push(Propose { member }),
             Kind::AppendNoOp => actions.push(AppendNoOp { member }),
-            Kind::Heartbeat => {
-                let senders = 0..self.leaderships.len() as LeadershipId;
-                actions.extend(senders.map(|from| Heartbeat { member, from }));
-            }
+            Kind::Heartbeat => actions.extend(senders.map(|from| Heartbeat { member, from })),
             Kind::Append => actions.extend(sent.map(|(from, last)| Append { member, from, last })),
             Kind::LearnCommit => {
                 actions.extend(sent.map(|(from, last)| LearnCommit { member, from, last }));
@@ -53,6 +51,9 @@ impl State {
                 actions.extend(self.sets_of_members().map(|voters| ResetPeers { member, voters }));
             }
             Kind::FindCorruption => actions.push(FindCorruption { member }),
+            Kind::AcceptVerdict => {
+                actions.extend(senders.map(|from| AcceptVerdict { member, from }));
+            }
             Kind::DiscardDatabase => {
                 let is_committed = |(from, last): &(LeadershipId, Index)| {
                     *last <= self.leadership(*from).committed

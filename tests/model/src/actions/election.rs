@@ -133,6 +133,7 @@ impl State {
             log: member.disk.log.clone(),
             history,
             committed: member.committed,
+            has_diverged: member.disk.has_diverged,
             acknowledged: Default::default(),
             origin,
             inherited_writes,

@@ -98,6 +98,7 @@ impl State {
         let forced = &mut next.members[member];
         forced.disk.forced_conf = Some(ForcedConf { voters, up_to_term: own.disk.term });
         forced.disk.history = forced.history().child(own.disk.log.last_id());
+        forced.disk.has_diverged = false;
         forced.leader_history = None;
         Some(next)
     }

@@ -95,6 +95,7 @@ actions! {
 
     // database.rs
     FindCorruption => find_corruption(),
+    AcceptVerdict => accept_verdict(from: LeadershipId),
     DiscardDatabase => discard_database(from: LeadershipId, last: Index),
     FinishImport => finish_import(),
 

@@ -292,6 +292,12 @@ fn explains(cause: ProblemKind, effect: ProblemKind) -> bool {
     match cause {
         ProblemKind::CertificateExpires => effect == cause,
         ProblemKind::Blocked => effect == ProblemKind::NotRunning,
-        _ => !matches!(effect, ProblemKind::Halted | ProblemKind::NoData | ProblemKind::Database),
+        _ => !matches!(
+            effect,
+            ProblemKind::Halted
+                | ProblemKind::AwaitsRepair
+                | ProblemKind::NoData
+                | ProblemKind::Database
+        ),
     }
 }

@@ -7,11 +7,15 @@ use jraft_model::{Address, Addresses, Group, Index};
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{RaftRequest, RaftResponse, StartMethod};
 use jraft_spi::storage::{RaftMeta, Recovered};
-use jraft_spi::{Configuration, ConfigurationEntry, LogEntry, LogIndex, NodeId, NodeOptions};
+use jraft_spi::{
+    Configuration, ConfigurationEntry, LogEntry, LogIndex, NodeId, NodeOptions, RaftError, Status,
+};
 
-use crate::effect::{Effect, LogChange, SentRequest, Step, Write};
+use crate::effect::{Effect, LogChange, RepairStep, SentRequest, SnapshotEvent, Step, Write};
 use crate::event::Event;
 use crate::node_state::{NodeState, RecoveredState};
+use crate::node_status::Halted;
+use crate::recovery::diverged_state::Evidence;
 use crate::setup::Setup;
 use crate::snapshot::OpenedSnapshot;
 use crate::snapshot::checkpoint::{DatabaseState, OpenedDatabase};
@@ -94,6 +98,17 @@ impl Node {
         }
     }
 
+    /// Halts the state machine after a hash check, and lets it set its state aside.
+    pub(super) fn halt_for_repair(&mut self, now: MonoTime) {
+        let halted = Halted::new(LogIndex(1), Status::new(RaftError::ESTATEMACHINE, "it differs"));
+        self.run(now, |state, step| {
+            state.on_state_differs(halted, Evidence::StateHash, step);
+            state.snapshots.supported = true;
+            state.set_state_aside_if_due(step);
+            state.snapshots.supported = false;
+        });
+    }
+
     fn handle(&mut self, now: MonoTime, event: Event) {
         self.run(now, |state, step| state.handle_event(event, step));
     }
@@ -113,6 +128,9 @@ impl Node {
             Effect::Reply { to, result } => to.send(result.map_err(|reason| reason.status())),
             Effect::ReplyHeartbeat { to, response } => {
                 to.send(Ok(RaftResponse::AppendEntries(response)))
+            }
+            Effect::Repair(RepairStep::SetAside(job_id)) => {
+                return Some(Event::Snapshot(job_id, SnapshotEvent::SetAside(Ok(()))));
             }
             Effect::ImportDatabase(_) => self.disk.lacks_database = true,
             Effect::LoadSnapshot(_) => self.disk.lacks_database = false,

@@ -56,6 +56,11 @@ impl Replay<'_> {
                     state.on_database_corrupt("a bad page".to_owned(), step);
                 });
             }
+            Action::AcceptVerdict { .. } => {
+                self.take(action);
+                self.nodes[member].halt_for_repair(self.now);
+                self.compare(member);
+            }
             Action::FinishImport { .. } => self.finish_import(member),
             fault => self.restart_after(fault),
         }
@@ -151,9 +156,9 @@ impl Replay<'_> {
         self.run(member, |state, step| {
             // At all other times, a node must neither save snapshots nor wait for one.
             state.snapshots.supported = true;
-            state.set_repair_offered(true);
+            state.set_repair_offered(true, step.now);
             state.on_install_snapshot(request, reply_to().0, step.now, step);
-            state.set_repair_offered(state.snapshots.is_installing());
+            state.set_repair_offered(state.snapshots.is_installing(), step.now);
             state.snapshots.supported = false;
         });
         if self.has_recognized_leader(member) {
@@ -173,6 +178,7 @@ impl Replay<'_> {
         node.disk.snapshot = last.id.index.0 as Index;
         self.advance_install(member, SnapshotEvent::Written(last.id.index));
         self.advance_install(member, SnapshotEvent::Published { last, bytes: 0 });
+        self.run(member, NodeState::on_state_replaced);
         self.advance_install(member, SnapshotEvent::Loaded);
         self.nodes[member].import = None;
         self.take(Action::FinishImport { member });

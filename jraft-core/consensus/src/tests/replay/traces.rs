@@ -139,9 +139,13 @@ fn weight(kind: Kind, has_database: bool, rng: &mut TestRng) -> usize {
         Kind::Heartbeat | Kind::LearnCommit | Kind::FinishImport => 3,
         Kind::Campaign => 1 + rng.below(4),
         Kind::LeaveJoint => 1,
-        Kind::DiscardDatabase | Kind::LoseDatabase | Kind::FindCorruption if !has_database => 0,
+        Kind::DiscardDatabase | Kind::LoseDatabase | Kind::FindCorruption | Kind::AcceptVerdict
+            if !has_database =>
+        {
+            0
+        }
         Kind::DiscardDatabase => 5,
-        Kind::FindCorruption => rng.below(2),
+        Kind::FindCorruption | Kind::AcceptVerdict => rng.below(2),
         Kind::LoseDirectory | Kind::ReturnDirectory | Kind::ChangeVoters => rng.below(3),
         Kind::RollBack => usize::from(rng.chance(5)),
         _ => usize::from(rng.chance(30)),

@@ -10,7 +10,7 @@ use jraft_core::status::NodeStatus;
 use jraft_core::storage::{LogEngine, SyncCallback};
 use jraft_core::{AppHandle, Configuration, GroupId, Node, PeerId, RaftGroupService};
 use jraft_storage::sim_disk::{Crash, SimDisk};
-use jraft_storage::{DataDirEngine, FileSnapshotStorage, WalOptions};
+use jraft_storage::{DataDirEngine, WalOptions};
 use parking_lot::Mutex;
 
 use super::ledger::{Ledger, Version, Versions};
@@ -20,6 +20,7 @@ use crate::executor::ProcessId;
 use crate::group::GROUP;
 use crate::net::transport::Transport;
 use crate::process::Host;
+use crate::storage::backup::write_backup;
 use crate::storage::database::SimDatabase;
 use crate::world::World;
 
@@ -28,8 +29,6 @@ pub(super) const ELECTION_TIMEOUT_MS: u64 = 300;
 /// The pause between two operations of a client.
 const THINK_TIME: Duration = Duration::from_millis(100);
 const SEGMENT_BYTES: u64 = 16 << 10;
-/// The directory into which a backup is copied before it is restored.
-const BACKUP_DIR: &str = "/backup";
 
 /// A copy of a snapshot.
 pub(super) type Backup = Arc<dyn SnapshotFiles>;
@@ -183,20 +182,9 @@ impl Cluster {
     /// Initializes the empty `disk` from `backup`, as `recover_from` does.
     pub(super) fn restore(&self, disk: &SimDisk, backup: &Backup) -> Result<(), Error> {
         let group = GROUP.parse::<GroupId>()?;
-        let files = Arc::new(disk.clone());
-        let mut storage = FileSnapshotStorage::new(files, BACKUP_DIR, discard_logger());
-        storage.open()?;
-        let mut draft = storage.create()?;
-        for file in &backup.table().files {
-            let mut writer = draft.create(&file.name)?;
-            backup.read_chunks(&file.name, &mut |chunk| writer.write_all(chunk))?;
-            writer.flush()?;
-        }
-        draft.seal(backup.table())?;
-        storage.publish(draft, /* is_from_leader */ false)?;
-        let copy = format!("{BACKUP_DIR}/snapshot_{}", backup.table().last.id.index);
+        let copy = write_backup(disk, &**backup)?;
         let mut engine = engine(disk);
-        engine.dir().recover(&group, &self.members, copy.as_ref(), /* omitted */ None)?;
+        engine.dir().recover(&group, &self.members, &copy, /* omitted */ None)?;
         Ok(engine.close()?)
     }
 
