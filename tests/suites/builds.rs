@@ -310,7 +310,7 @@ fn rolling_upgrade_causes_no_client_errors() {
 
 #[test]
 #[ignore = "builds an example twice"]
-fn nondeterministic_member_is_identified() {
+fn nondeterministic_member_is_identified_and_repaired() {
     let dir = tempfile::tempdir().unwrap();
     let [deterministic, nondeterministic] = build(dir.path(), &READ_CLOCK);
     // `program` builds the tool on first use. Call it now, so that the durations recorded
@@ -328,9 +328,15 @@ fn nondeterministic_member_is_identified() {
     let response =
         http_request(&members.http_addresses[0], "PUT /locks/printer/alice/600", "").unwrap();
     assert_eq!(response.0, 200, "{response:?}");
-    let (is_equal, text) = compare();
+    // The leader may have found the difference first.
+    compare();
     let [first, diverged, last] = &members.peers;
-    let expected = format!("{diverged} diverged from {first} and {last} at index ");
-    assert!(!is_equal && text.contains(&expected), "{text}");
-    assert!(text.contains("; all states matched at index "), "{text}");
+    let cause = format!("its state differs from that of {first} and {last}, but matched at ");
+    until("`status` names the repaired member", TIMEOUT, || {
+        let (is_healthy, text) = members.admin(&["status"]);
+        let names_member = |line: &str| line.contains(&**diverged) && line.contains("was repaired");
+        is_healthy && text.lines().any(names_member) && text.contains(&cause)
+    });
+    let (is_equal, text) = compare();
+    assert!(is_equal, "{text}");
 }

@@ -6,6 +6,7 @@ mod bank;
 mod corruption;
 mod damage;
 mod descriptors;
+mod diverged_processes;
 mod failures;
 mod groups;
 mod notes;

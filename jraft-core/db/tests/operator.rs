@@ -371,25 +371,24 @@ fn group_serves_with_stale_index_and_rebuilds_it() {
     wait_until(|| group.has_equal_hashes() && group.health().problems.is_empty());
 }
 
-/// Follows `docs/tasks/divergence.md#state-divergence`.
+/// Follows `docs/tasks/divergence.md#automatic-repair`.
 #[test]
-fn status_names_leader_that_differs_and_its_followers_are_repaired() {
+fn followers_of_leader_that_differs_are_repaired_and_keep_their_rows() {
     let mut group = Group::new();
     group.write("INSERT INTO prices VALUES(1, 50)").unwrap();
     group.restart("a:1", /* divisor */ 100);
     group.make_leader("a:1");
     group.write("DELETE FROM prices WHERE bucket(cents) = 0").unwrap();
-    wait_until(|| group.has_problem("a:1 is the odd one out"));
-
     for address in ["b:1", "c:1"] {
-        group.members.remove(address);
-        std::fs::remove_dir_all(member_dir(group.dir.path(), address)).unwrap();
-        group.restart(address, /* divisor */ 100);
         let node = group.members[address].node();
-        wait_until(|| node.report().failed_checks.is_empty());
+        wait_until(|| node.report().has_fault(jraft_core::status::ProblemKind::Repaired));
+        let snapshots = member_dir(group.dir.path(), address).join("snapshot");
+        let dir = std::fs::read_dir(snapshots).unwrap().next().unwrap().unwrap().path();
+        let names = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name());
+        assert_eq!(names.filter(|name| name.to_str().unwrap().starts_with("diverged_")).count(), 1);
     }
-    group.write("INSERT INTO prices VALUES(1, 50)").unwrap();
     wait_until(|| group.has_equal_hashes() && group.health().problems.is_empty());
+    assert_eq!(group.value("SELECT count(*) FROM prices"), SqlValue::Integer(0));
 }
 
 /// A call that takes 10 s otherwise counts as stuck. The index makes the leader replay the script.

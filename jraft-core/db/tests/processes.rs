@@ -1,6 +1,7 @@
 //! Replaces the application of real processes under load. Each runs this test program.
 
 use std::marker::PhantomData;
+use std::path::PathBuf;
 use std::process;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -17,6 +18,7 @@ use jraft_test_support::process::Process;
 use tempfile::TempDir;
 
 use crate::bank::{Bank, Command, InMemory, OldBank, total};
+use crate::diverged_processes::run_flawed_member;
 use crate::support::wait_until;
 
 /// Makes a test run a member instead: the application, the address, the peers and the directory.
@@ -32,7 +34,10 @@ impl<A: Application> Api for ApiOf<A> {
 }
 
 /// Serves until the parent process has ended.
-fn serve<A: Application>(service: RaftGroupService<AppHandle<A>>, total: fn(&A::View) -> i64) -> ! {
+pub(crate) fn serve<A: Application>(
+    service: RaftGroupService<AppHandle<A>>,
+    total: fn(&A::View) -> i64,
+) -> ! {
     service.serve::<ApiOf<A>>(|_, _| true, move |state, ()| total(state)).unwrap();
     io::stdin().lines().count();
     process::exit(0)
@@ -43,15 +48,16 @@ fn run_member(arguments: &str) -> ! {
     let builder = RaftGroupService::builder("bank", me).initial_conf(peers).data_dir(dir);
     let builder = builder.configure(|options| options.runtime.wal_segment_bytes = 1 << 20);
     match app {
+        "flawed app" | "flawed sqlite" => run_flawed_member(builder, app, dir.as_ref()),
         "old" => serve(block_on(builder.start_stored(OldBank)).unwrap(), total),
         _ => serve(block_on(builder.start_stored(Bank::<2>)).unwrap(), total),
     }
 }
 
-struct Cluster {
-    members: [Option<Process>; 3],
-    ports: [ReservedPort; 3],
-    runtime: Runtime,
+pub(crate) struct Cluster {
+    members: Vec<Option<Process>>,
+    pub(crate) ports: Vec<ReservedPort>,
+    pub(crate) runtime: Runtime,
     is_done: Arc<AtomicBool>,
     /// Each returns the replies to its deposits.
     clients: Vec<JoinHandle<Vec<i64>>>,
@@ -59,30 +65,37 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start_under_load(app: &str) -> Self {
+    pub(crate) fn start(app: &str, size: usize) -> Self {
         if let Ok(arguments) = env::var(MEMBER) {
             run_member(&arguments);
         }
         let mut cluster = Self {
-            members: Default::default(),
-            ports: [(); 3].map(|()| ReservedPort::new()),
+            members: (0..size).map(|_| None).collect(),
+            ports: (0..size).map(|_| ReservedPort::new()).collect(),
             runtime: Runtime::new().unwrap(),
             is_done: Arc::default(),
             clients: Vec::new(),
             dir: tempfile::tempdir().unwrap(),
         };
-        cluster.restart(&[0, 1, 2], app);
-        for id in 0..4 {
-            let (client, is_done) = (cluster.client(&cluster.peers()), cluster.is_done.clone());
-            let deposit = move |_| block_on(client.propose(Command::Deposit(id))).unwrap();
-            let run = move || (0..).take_while(|_| !is_done.load(SeqCst)).map(deposit).collect();
-            cluster.clients.push(thread::spawn(run));
-        }
+        cluster.restart(&Vec::from_iter(0..size), app);
         cluster
     }
 
-    fn peers(&self) -> String {
-        self.ports.each_ref().map(ReservedPort::address).join(",")
+    pub(crate) fn start_load(&mut self) {
+        for id in 0..4 {
+            let (client, is_done) = (self.client(&self.peers()), self.is_done.clone());
+            let deposit = move |_| block_on(client.propose(Command::Deposit(id))).unwrap();
+            let run = move || (0..).take_while(|_| !is_done.load(SeqCst)).map(deposit).collect();
+            self.clients.push(thread::spawn(run));
+        }
+    }
+
+    pub(crate) fn peers(&self) -> String {
+        self.ports.iter().map(ReservedPort::address).collect::<Vec<_>>().join(",")
+    }
+
+    pub(crate) fn dir_of(&self, index: usize) -> PathBuf {
+        self.dir.path().join(index.to_string())
     }
 
     fn client(&self, addresses: &str) -> GroupClient<ApiOf<InMemory>> {
@@ -91,12 +104,12 @@ impl Cluster {
     }
 
     /// Kills the members, starts them with `app`, and waits until they apply new commands.
-    fn restart(&mut self, indexes: &[usize], app: &str) {
+    pub(crate) fn restart(&mut self, indexes: &[usize], app: &str) {
         indexes.iter().for_each(|&index| self.kill(index));
         for &index in indexes {
-            let (me, dir) = (self.ports[index].address(), self.dir.path().join(index.to_string()));
+            let (me, dir) = (self.ports[index].address(), self.dir_of(index));
             let mut command = process::Command::new(env::current_exe().unwrap());
-            command.args(["--exact", thread::current().name().unwrap()]);
+            command.args(["--include-ignored", "--exact", thread::current().name().unwrap()]);
             command.env(MEMBER, [app, &me, &self.peers(), dir.to_str().unwrap()].join("\n"));
             self.members[index] = Some(Process::start(&mut command));
         }
@@ -108,7 +121,7 @@ impl Cluster {
         }
     }
 
-    fn kill(&mut self, index: usize) {
+    pub(crate) fn kill(&mut self, index: usize) {
         if let Some(mut member) = self.members[index].take() {
             member.kill();
         }
@@ -128,25 +141,33 @@ impl Cluster {
         check.unwrap()
     }
 
+    /// Stops the clients and the members, without a check.
+    pub(crate) fn abandon(mut self) {
+        self.is_done.store(true, SeqCst);
+        self.clients.drain(..).for_each(|client| drop(client.join().unwrap()));
+        (0..self.members.len()).for_each(|index| self.kill(index));
+    }
+
     /// Checks that each deposit was applied once and got its own reply, and that no member differs
     /// or has halted.
-    fn finish(mut self) {
+    pub(crate) fn finish(mut self) {
         self.is_done.store(true, SeqCst);
         let mut replies: Vec<_> =
-            self.clients.drain(..).flat_map(|it| it.join().unwrap()).collect();
+            self.clients.drain(..).flat_map(|client| client.join().unwrap()).collect();
         replies.sort_unstable();
         assert!(
             replies.into_iter().eq(1..=block_on(self.client(&self.peers()).query(())).unwrap())
         );
         let check = self.check_hash();
         assert!(check.is_consistent(), "{check}");
-        (0..3).for_each(|index| self.kill(index));
+        (0..self.members.len()).for_each(|index| self.kill(index));
     }
 }
 
 #[test]
 fn rolling_upgrade_adds_command_and_column() {
-    let mut cluster = Cluster::start_under_load("old");
+    let mut cluster = Cluster::start("old", /* size */ 3);
+    cluster.start_load();
     // The second step is a crash, and the fourth a rollback.
     for (index, app) in [(0, "new"), (2, "old"), (1, "new"), (0, "old"), (2, "new")] {
         cluster.restart(&[index], app);

@@ -55,7 +55,7 @@ fn corrupt_database_is_discarded_only_during_offer() {
     for is_offered in [false, true] {
         let mut node = follower();
         node.step(|state, step| state.on_database_corrupt("page 7".to_owned(), step));
-        node.state.set_repair_offered(true);
+        node.state.set_repair_offered(true, jraft_spi::env::MonoTime::ZERO);
         let (effects, _) = node.install(if is_offered { 5 } else { 9 });
         let keeps_it_if_there_is_room = |effect: &Effect| {
             matches!(
