@@ -214,9 +214,16 @@ fn replays<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
         );
     }
 
+    other.store.clear()?;
+    other.replay(&recordings[..1], "header")?;
     let mut truncated = recordings.swap_remove(1);
     truncated.pop();
-    assert!(other.replay(&[truncated], "header").is_err(), "malformed writes must be rejected");
+    let error =
+        other.replay(&[truncated], "header").expect_err("malformed writes must be rejected");
+    assert!(
+        error.kind() != io::ErrorKind::InvalidInput,
+        "malformed writes must not have the error kind of a divergence"
+    );
     Ok(())
 }
 

@@ -51,6 +51,12 @@ pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Keeps an I/O error, such as `EINVAL`, from having the kind with which a store reports that a
+/// replay has another effect than on the leader.
+pub(crate) fn not_diverged(error: io::Error) -> io::Error {
+    if error.kind() == io::ErrorKind::InvalidInput { io::Error::other(error) } else { error }
+}
+
 /// Writes a length of four bytes, and then `bytes`.
 pub(crate) fn write_field(output: &mut dyn Write, bytes: &[u8]) -> io::Result<()> {
     let len = u32::try_from(bytes.len()).map_err(io::Error::other)?;

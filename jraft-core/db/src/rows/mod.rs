@@ -114,7 +114,7 @@ pub(crate) use self::layout::has_files;
 use self::placement::{Placement, delete_rows};
 pub use self::transaction::Transaction;
 pub use self::view::{Scan, View};
-use crate::files::{ExportHeader, IMPORT_BATCH_BYTES, read_field, write_field};
+use crate::files::{ExportHeader, IMPORT_BATCH_BYTES, not_diverged, read_field, write_field};
 
 /// The first line of an export. The key and the value of each row follow, as fields.
 const EXPORT_HEADER: ExportHeader =
@@ -183,7 +183,7 @@ impl Store for Rows {
     }
 
     fn begin(&self) -> io::Result<Transaction> {
-        self.view().map(Transaction::new)
+        self.view().map(Transaction::new).map_err(not_diverged)
     }
 
     fn record(
@@ -196,13 +196,14 @@ impl Store for Rows {
     }
 
     fn replay(&self, transaction: &Transaction, writes: &[u8]) -> io::Result<()> {
-        transaction.replay(writes)
+        // The writes are keys and values, so their effect cannot differ from the leader's.
+        transaction.replay(writes).map_err(not_diverged)
     }
 
     fn commit(&self, transaction: Transaction, header: &[u8]) -> io::Result<()> {
         let mut changes = transaction.into_changes();
         changes.set(self.header_key.clone(), Some(Bytes::copy_from_slice(header)));
-        self.database().commit(self.location.group(), &changes)
+        self.database().commit(self.location.group(), &changes).map_err(not_diverged)
     }
 
     fn header(&self) -> io::Result<Option<Vec<u8>>> {

@@ -13,10 +13,10 @@ use rusqlite::Connection;
 use super::compaction::{self, Compaction};
 use super::connection::{BUSY_TIMEOUT, Connector, pragma};
 use super::directory::WAL_FILE;
-use super::errors::{io_error, is_caused_by, is_corruption, refused};
+use super::divergence::{failed_commit, is_divergence};
+use super::errors::{io_error, is_corruption, is_sql_error, refused};
 use super::header_table::{self, Field};
 use super::integrity;
-use super::recording::Divergence;
 use super::transaction::Transaction;
 use super::view::Readers;
 use super::wal_file::WalFile;
@@ -198,17 +198,20 @@ impl Database {
             let message = "the leader has a higher limit for values, to which this one is raised";
             return io::Error::new(io::ErrorKind::ResourceBusy, message);
         }
-        if !is_corruption(&error) && !is_caused_by::<Divergence>(&error) {
+        if !is_corruption(&error) && !is_divergence(&error) {
             return error;
         }
         let integrity = &self.readers.integrity;
         match self.abort(transaction).and_then(|()| integrity.rebuild_stale_indexes()) {
+            Ok(indexes) if indexes.is_empty() && is_divergence(&error) => error,
             // All pages are intact, whatever SQLite has reported.
             Ok(indexes) if indexes.is_empty() => io::Error::other(error),
             Ok(indexes) => {
                 let message = format!("it has met the stale indexes {indexes:?}, now rebuilt");
                 io::Error::new(io::ErrorKind::ResourceBusy, message)
             }
+            // An index may need a function that this member lacks, or no longer be unique.
+            Err(failure) if is_sql_error(&failure) && is_divergence(&error) => error,
             Err(failure) => failure,
         }
     }
@@ -222,7 +225,8 @@ impl Database {
     pub(super) fn commit(&self, transaction: Transaction, header: &[u8]) -> io::Result<()> {
         let writer = transaction.writer();
         let result = writer.unless_bad_page(writer.discard_unclaimed()).and_then(|()| {
-            writer.commit(header).or_else(|error| writer.unless_bad_page(Err(io_error(error))))
+            let result = writer.commit(header).map_err(|error| failed_commit(writer, error));
+            result.or_else(|error| writer.unless_bad_page(Err(error)))
         });
         if result.is_ok() {
             self.has_committed.store(true, Ordering::Relaxed);

@@ -194,9 +194,7 @@ impl Table {
     pub(super) fn describe(db: &Connection, table: &str) -> rusqlite::Result<Self> {
         let mut columns = quoted_names(db, "SELECT name FROM pragma_table_info(?1)", table)?;
         let key = if has_row_ids(db, table)? {
-            let unused_alias = "SELECT column1 FROM (VALUES ('rowid'), ('_rowid_'), ('oid'))
-                WHERE column1 NOT IN (SELECT lower(name) FROM pragma_table_xinfo(?1))";
-            let row_id: String = db.query_row(unused_alias, [table], |row| row.get(0))?;
+            let row_id = row_id_alias(db, table)?;
             columns.push(row_id.clone());
             vec![row_id]
         } else {
@@ -214,8 +212,19 @@ impl Table {
     }
 }
 
+/// Returns a name of the row ID that no column of `table` has.
+pub(super) fn row_id_alias(db: &Connection, table: &str) -> rusqlite::Result<String> {
+    let query = "SELECT column1 FROM (VALUES ('rowid'), ('_rowid_'), ('oid'))
+                 WHERE column1 NOT IN (SELECT lower(name) FROM pragma_table_xinfo(?1, 'main'))";
+    db.query_row(query, [table], |row| row.get(0))
+}
+
 /// Runs a query whose parameter is `table`, and quotes the names that it returns.
-fn quoted_names(db: &Connection, query: &str, table: &str) -> rusqlite::Result<Vec<String>> {
+pub(super) fn quoted_names(
+    db: &Connection,
+    query: &str,
+    table: &str,
+) -> rusqlite::Result<Vec<String>> {
     Ok(strings(db, query, [table])?.iter().map(|name| quote(name)).collect())
 }
 

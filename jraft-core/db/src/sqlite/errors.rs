@@ -56,6 +56,16 @@ pub(super) fn is_stale_virtual_table(error: &Error) -> bool {
     extended_code(error) == Some(ffi::SQLITE_CORRUPT_VTAB)
 }
 
+pub(super) fn is_missing_index_entry(error: &Error) -> bool {
+    extended_code(error) == Some(ffi::SQLITE_CORRUPT_INDEX)
+}
+
+/// Returns whether `error` is from SQL that has failed on a working database.
+pub(super) fn is_sql_error(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>());
+    cause.is_some_and(|cause| !is_fault(cause))
+}
+
 /// The error of a statement that has not found the entry of a row in an index.
 #[derive(Debug)]
 pub(super) struct MissingIndexEntry;

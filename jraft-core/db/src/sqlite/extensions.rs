@@ -54,6 +54,22 @@ impl Extension {
         !matches!(self.kind, Kind::Function { is_deterministic: false, .. })
     }
 
+    /// Returns whether an instruction may use it. `operand` is the column `p4` of `EXPLAIN`, in
+    /// lower case.
+    fn may_be_used_by(&self, opcode: &str, operand: &str) -> bool {
+        let name = &self.name;
+        match self.kind {
+            Kind::Function { .. } => {
+                operand.rsplit_once('(').is_some_and(|(function, _)| function == name)
+            }
+            // An index or a sorter lists its collations. A comparison shows the start of a name.
+            Kind::Collation if operand.starts_with("k(") => operand.contains(name),
+            Kind::Collation => operand.starts_with(&name[..name.floor_char_boundary(18)]),
+            // The operand is only an address.
+            Kind::Module => opcode == "VOpen",
+        }
+    }
+
     /// Explains why a write may not use it.
     fn refusal(&self) -> rusqlite::Error {
         let name = &self.name;
@@ -119,6 +135,38 @@ impl Extensions {
         Forbidden(
             self.0.iter().map(|extension| (extension.clone(), is_allowed(extension))).collect(),
         )
+    }
+
+    /// Returns whether an extension can affect what the write `statement` stores.
+    ///
+    /// Only the compiled program shows all that it calls, through triggers, views, defaults,
+    /// generated columns, constraints and indexes. The format of `EXPLAIN` may change, so the tests
+    /// in `divergence.rs` try each of those with every version of SQLite.
+    pub(super) fn can_affect(&self, db: &Connection, statement: &str) -> Result<bool> {
+        const TEMPORARY_DATABASE: i64 = 1;
+        let mut explain = db.prepare(&format!("EXPLAIN {statement}"))?;
+        let mut instructions = explain.raw_query();
+        while let Some(instruction) = instructions.next()? {
+            let opcode: String = instruction.get(1)?;
+            if ["String", "String8", "Blob"].contains(&opcode.as_str()) {
+                continue;
+            }
+            // A temporary table has no digest, and may hold the results of an extension.
+            if opcode == "OpenRead" && instruction.get::<_, i64>(4)? == TEMPORARY_DATABASE {
+                return Ok(true);
+            }
+            let operand = instruction.get_ref(5)?.as_bytes().unwrap_or_default();
+            let operand = String::from_utf8_lossy(operand).to_ascii_lowercase();
+            if self.0.iter().any(|extension| extension.may_be_used_by(&opcode, &operand)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns whether there is one that a write could use.
+    pub(super) fn has_deterministic(&self) -> bool {
+        self.0.iter().any(Extension::is_deterministic)
     }
 
     pub(super) const fn is_empty(&self) -> bool {

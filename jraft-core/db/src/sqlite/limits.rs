@@ -28,6 +28,10 @@ impl ValueLimit {
         self.0.load(Ordering::Relaxed)
     }
 
+    pub(super) fn can_rise(&self) -> bool {
+        self.bytes() < MAX_VALUE_LIMIT_BYTES
+    }
+
     /// Returns whether the limit has changed.
     pub(super) fn raise_to(&self, bytes: u64) -> bool {
         let bytes = bytes.min(MAX_VALUE_LIMIT_BYTES.into()) as u32;

@@ -100,8 +100,20 @@
 //!   Nor may one replace a built-in collation, or be named in the schema before it exists.
 //! - Do not write the row IDs or page numbers of `sqlite_schema`, which a snapshot changes.
 //!
-//! A member halts, and names the statement, if a write changes other rows than on the leader. Only
-//! the periodic hash check detects other values in the same rows.
+//! # Replays that differ
+//!
+//! A member halts, and names the statement, if a write fails only there or changes other rows than
+//! on the leader. It also compares a digest of the stored values, wherever those can differ:
+//!
+//! - in a statement that can call one of the application's functions or collations, also through a
+//!   trigger, a view, a default, a generated column, a constraint or an index;
+//! - in every statement, while the members have different versions of SQLite.
+//!
+//! Such a statement reads its rows once more. In both cases, each write to a table `WITHOUT ROWID`
+//! also runs a small trigger, which reports its keys.
+//!
+//! Only the periodic hash check detects other words in a full-text index that stores no text, or
+//! that `REPLACE` has deleted other rows because a unique index compares differently.
 //!
 //! # Limits
 //!
@@ -180,6 +192,7 @@ mod connection;
 mod conversion;
 mod database;
 mod directory;
+mod divergence;
 mod dump;
 mod errors;
 mod extensions;
@@ -222,6 +235,7 @@ use self::connection::BUSY_TIMEOUT;
 use self::database::Database;
 pub(crate) use self::directory::DATABASE_FILE;
 use self::directory::{Directory, Replacement};
+use self::divergence::reserve_kind;
 use self::errors::{corruption, is_corruption, retry_if_transient};
 pub use self::files::{FileOptions, backup_to_file, file_to_backup};
 pub use self::query::Query;
@@ -381,7 +395,7 @@ impl Store for Sqlite {
     }
 
     fn begin(&self) -> io::Result<Transaction> {
-        self.database()?.begin_with_retained().map_err(retry_if_transient)
+        self.database()?.begin_with_retained().map_err(reserve_kind).map_err(retry_if_transient)
     }
 
     fn record(
@@ -410,11 +424,15 @@ impl Store for Sqlite {
     fn replay(&self, transaction: &Transaction, writes: &[u8]) -> io::Result<()> {
         let writer = transaction.writer();
         let Err(error) = writer.unless_bad_page(writer.replay(writes)) else { return Ok(()) };
-        Err(retry_if_transient(self.database()?.on_failed_replay(transaction, error)))
+        let error = self.database()?.on_failed_replay(transaction, error);
+        Err(retry_if_transient(reserve_kind(error)))
     }
 
     fn commit(&self, transaction: Transaction, header: &[u8]) -> io::Result<()> {
-        self.database()?.commit(transaction, header).map_err(retry_if_transient)
+        self.database()?
+            .commit(transaction, header)
+            .map_err(reserve_kind)
+            .map_err(retry_if_transient)
     }
 
     fn header(&self) -> io::Result<Option<Vec<u8>>> {

@@ -9,7 +9,7 @@ use rusqlite::{Error, ErrorCode, Result, Rows, Statement};
 
 use super::bindable::bindable;
 use super::errors::{is_fault, refused, sql_error};
-use super::recording::Encoder;
+use super::recording::{Encoder, Format};
 use super::sql::{self, Directive};
 use super::writer::Writer;
 use crate::deadline::Deadline;
@@ -20,6 +20,8 @@ const UNFINISHED_WRITE: &str = "a write or a savepoint before the rows of a stat
 #[derive(Debug)]
 pub(super) struct Recorder {
     call: Call,
+    /// Whether a write of this call can get a digest.
+    has_digests: bool,
     encoder: Encoder,
     progress: Progress,
     /// Whether a write has started, and not yet returned its last row.
@@ -64,9 +66,18 @@ enum Origin {
 impl Recorder {
     pub(super) fn new(call: &Call, writer: &Writer) -> Self {
         writer.replace_deadline(call.timeout.map(Deadline::after));
+        let format = Format::at(call.protocol_version);
+        let has_digests = call.is_replayed
+            && format >= Format::V2
+            && (call.has_mixed_engines || writer.extensions.has_deterministic());
+        // The triggers do not matter to `wake_at`, and the next command would need them again.
+        if call.is_replayed || call.kind != CallKind::Command {
+            writer.needs_key_triggers.set(has_digests);
+        }
         Self {
             call: *call,
-            encoder: Encoder::default(),
+            has_digests,
+            encoder: Encoder::new(format, has_digests),
             progress: Progress::Unused,
             is_writing: false,
             has_altered_table: false,
@@ -97,14 +108,15 @@ impl Recorder {
         Ok(())
     }
 
-    /// Records a write with the parameters in `values`, and binds them to its `statement`.
+    /// Records a write with the parameters in `values`, and binds them to its `statement`. Returns
+    /// whether it needs a digest.
     pub(super) fn start_write(
         &mut self,
         writer: &Writer,
         sql: &Arc<str>,
         values: Option<Rows<'_>>,
         statement: &mut Statement<'_>,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         self.before_write(writer)?;
         self.encoder.add_write(sql);
         if let Some(values) = values {
@@ -113,18 +125,18 @@ impl Recorder {
         }
         self.has_altered_table |= sql::starts_with_any_of(sql, &["alter"]);
         self.is_writing = true;
-        Ok(())
+        Ok(self.has_digests && (self.call.has_mixed_engines || writer.can_call_extension(sql)))
     }
 
     /// Records that the write has ended with `result`, and returns what the application gets.
     pub(super) fn end_write(&mut self, writer: &Writer, result: Result<()>) -> Result<()> {
         self.is_writing = false;
-        let Some(outcome) = writer.end_write(&result) else {
+        let Some(outcome) = self.fail_on_error(writer, writer.end_write(&result))? else {
             return self.fail_on_error(writer, result);
         };
         self.encoder.add_outcome(outcome);
         if self.call.kind == CallKind::Conversion {
-            self.encoder = Encoder::default();
+            self.encoder.clear();
         }
         let check = writer.check_write().and_then(|()| self.check_size(self.encoder.position()));
         self.fail_on_error(writer, check)?;
@@ -186,7 +198,7 @@ impl Recorder {
             Directive::ForeignKeys(is_enforced) => self.set_foreign_keys(writer, *is_enforced),
             Directive::Setting(sql) => {
                 self.encoder.add_setting(sql);
-                self.fail_on_error(writer, writer.execute_unrestricted(sql))
+                self.fail_on_error(writer, writer.change_setting(sql))
             }
             Directive::Analyze(sql) => {
                 let result = self.analyze(writer, sql);

@@ -1,8 +1,8 @@
 //! The format in which the log carries the writes of one call, and their replay.
 //!
 //! ```text
-//! recording: 01 (format), flags u8, [time u64], [seed u128], step...
-//! flags:     01 (has a time) | 02 (has a seed) | 04 (is a migration)
+//! recording: format u8, flags u8, [time u64], [seed u128], step...
+//! flags:     01 (has a time) | 02 (has a seed) | 04 (is a migration) | 08 (has key triggers)
 //! step:      01, SQL field, value per parameter, outcome     a write
 //!          | 02, number u32, value per parameter, outcome    one with the SQL of an earlier 01
 //!          | 03, step..., 04                                 steps that were rolled back
@@ -10,8 +10,11 @@
 //!          | 06, is enforced u8                              foreign keys in a migration
 //!          | 07, JSON field                                  the result of ANALYZE
 //!          | 08, keys field, separated by 00                 the extensions at a migration
-//! outcome:   is success u8, changes u32, hash of the row IDs u32
+//! outcome:   result u8, changes u32, hash of the row IDs u32, [digest u64]
+//! result:    01 (is a success) | 02 (has a digest)
 //! ```
+//!
+//! Format 1 has neither key triggers nor digests.
 //!
 //! Numbers are big-endian, and fields and values are those of an [export](super::dump). Steps that
 //! were rolled back are replayed too, because later ones can observe them in `last_insert_rowid()`.
@@ -19,33 +22,38 @@
 //! An operator's script that turns foreign keys off has the flag of a migration, because only that
 //! allows the step 06 in every release. The flag has no meaning outside of the recording.
 //!
-//! Every later release must read this format. The test `format_of_recordings_is_stable` pins it.
+//! Every later release must read these formats. The tests `format_1_is_stable` and
+//! `format_2_is_stable` pin them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
-use std::{fmt, io};
 
 use jraft_core::GroupTime;
-use jraft_core::internal::Format;
+use jraft_core::internal;
 use jraft_core::store::CallKind;
+use rusqlite::Result;
 use rusqlite::types::ValueRef;
-use rusqlite::{Error, Result};
 
+use super::divergence::{failed, other_outcome};
 use super::dump;
-use super::errors::{io_error, is_fault};
+use super::errors::io_error;
 use super::functions::Inputs;
-use super::limits::is_too_big;
-use super::rules::MIGRATION_HINT;
-use super::sql::{Directive, redact};
+use super::sql::Directive;
 use super::writer::{Outcome, Writer};
 use crate::files::{read_array, take_field, write_field};
 
-const FORMAT: Format = Format::new("recording of SQLite", 1..=1);
+const FORMATS: internal::Format = internal::Format::new("recording of SQLite", 1..=2);
 
 // The flags.
 const HAS_TIME: u8 = 1;
 const HAS_SEED: u8 = 2;
 const IS_MIGRATION: u8 = 4;
+const HAS_KEY_TRIGGERS: u8 = 8;
+
+// The bits of a result.
+const IS_SUCCESS: u8 = 1;
+const HAS_DIGEST: u8 = 2;
 
 // The types of steps.
 const WRITE: u8 = 1;
@@ -59,9 +67,37 @@ const EXTENSIONS: u8 = 8;
 
 const FIELD_FITS: &str = "SQLite limits statements and values to 2 GiB";
 
+/// The version of a recording.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Format {
+    V1 = 1,
+    V2 = 2,
+}
+
+impl Format {
+    /// Returns the newest format that all members with `protocol_version` can read.
+    pub(super) const fn at(protocol_version: u32) -> Self {
+        if protocol_version >= 3 { Self::V2 } else { Self::V1 }
+    }
+
+    fn decode(number: u8) -> io::Result<Self> {
+        FORMATS.check(number).map_err(io::Error::other)?;
+        Ok(if number == Self::V1 as u8 { Self::V1 } else { Self::V2 })
+    }
+
+    const fn known_flags(self) -> u8 {
+        match self {
+            Self::V1 => HAS_TIME | HAS_SEED | IS_MIGRATION,
+            Self::V2 => Self::V1.known_flags() | HAS_KEY_TRIGGERS,
+        }
+    }
+}
+
 /// Builds a recording.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Encoder {
+    format: Format,
+    has_key_triggers: bool,
     steps: Vec<u8>,
     /// The number of each SQL text so far. A hash map would ask the system for random numbers.
     numbers: BTreeMap<Arc<str>, u32>,
@@ -69,6 +105,20 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
+    pub(super) const fn new(format: Format, has_key_triggers: bool) -> Self {
+        Self {
+            format,
+            has_key_triggers,
+            steps: Vec::new(),
+            numbers: BTreeMap::new(),
+            has_foreign_keys: false,
+        }
+    }
+
+    pub(super) fn clear(&mut self) {
+        *self = Self::new(self.format, self.has_key_triggers);
+    }
+
     /// Returns the size of the steps, which is also the position of the next one.
     pub(super) const fn position(&self) -> usize {
         self.steps.len()
@@ -91,9 +141,13 @@ impl Encoder {
     }
 
     pub(super) fn add_outcome(&mut self, outcome: Outcome) {
-        self.steps.push(outcome.is_success.into());
+        let success = if outcome.is_success { IS_SUCCESS } else { 0 };
+        self.steps.push(success | outcome.digest.map_or(0, |_| HAS_DIGEST));
         self.steps.extend(outcome.changes.to_be_bytes());
         self.steps.extend(outcome.row_id_hash.to_be_bytes());
+        if let Some(digest) = outcome.digest {
+            self.steps.extend(digest.to_be_bytes());
+        }
     }
 
     pub(super) fn add_setting(&mut self, sql: &str) {
@@ -137,8 +191,13 @@ impl Encoder {
             return Vec::new();
         }
         let mut recording = Vec::with_capacity(32 + self.steps.len());
-        recording
-            .extend([FORMAT.newest(), if kind == CallKind::Migration { IS_MIGRATION } else { 0 }]);
+        recording.extend([
+            self.format as u8,
+            if kind == CallKind::Migration { IS_MIGRATION } else { 0 },
+        ]);
+        if self.has_key_triggers {
+            recording[1] |= HAS_KEY_TRIGGERS;
+        }
         if let Some(time) = inputs.used_time() {
             recording[1] |= HAS_TIME;
             recording.extend(time.0.to_be_bytes());
@@ -152,6 +211,7 @@ impl Encoder {
             // The replay of a migration starts without enforcement.
             recording.extend([FOREIGN_KEYS, 1]);
         }
+        assert_eq!(recording[1] & !self.format.known_flags(), 0, "the format must have each flag");
         recording.extend_from_slice(&self.steps);
         recording
     }
@@ -185,26 +245,35 @@ fn decode_and_execute(writer: &Writer, mut input: &[u8]) -> io::Result<()> {
         return Ok(());
     }
     let [format, flags] = read_array(&mut input)?;
-    FORMAT.check(format).map_err(io::Error::other)?;
-    if flags > (HAS_TIME | HAS_SEED | IS_MIGRATION) {
+    let format = Format::decode(format)?;
+    if flags & !format.known_flags() != 0 {
         return Err(malformed(&format!("the flags {flags} are unknown")));
     }
     let time = if flags & HAS_TIME == 0 { 0 } else { u64::from_be_bytes(read_array(&mut input)?) };
     let seed = if flags & HAS_SEED == 0 { 0 } else { u128::from_be_bytes(read_array(&mut input)?) };
     let kind = if flags & IS_MIGRATION == 0 { CallKind::Command } else { CallKind::Migration };
+    writer.needs_key_triggers.set(flags & HAS_KEY_TRIGGERS != 0);
     writer.start_call(kind, GroupTime(time), seed).map_err(io_error)?;
 
-    let mut replay = Replay { writer, input, kind, statements: Vec::new(), open_savepoints: 0 };
+    let mut replay = Replay {
+        writer,
+        input,
+        kind,
+        statements: Vec::new(),
+        last_statement: "",
+        open_savepoints: 0,
+    };
     while !replay.input.is_empty() {
         replay.step()?;
     }
     if replay.open_savepoints > 0 {
         return Err(malformed("a savepoint is not closed"));
     }
+    replay.flush()?;
     if kind == CallKind::Migration {
         writer.end_migration().map_err(io_error)?;
     }
-    writer.flush().map_err(io_error)
+    Ok(())
 }
 
 struct Replay<'a> {
@@ -213,6 +282,8 @@ struct Replay<'a> {
     kind: CallKind,
     /// The SQL of the writes so far, by number.
     statements: Vec<&'a str>,
+    /// The SQL of the last write.
+    last_statement: &'a str,
     open_savepoints: usize,
 }
 
@@ -237,7 +308,7 @@ impl<'a> Replay<'a> {
             }
             ROLLBACK if self.open_savepoints > 0 => {
                 self.open_savepoints -= 1;
-                writer.flush().map_err(io_error)?;
+                self.flush()?;
                 writer.roll_back_to("jraft_inner").map_err(io_error)?;
                 writer.control("RELEASE jraft_inner").map_err(io_error)
             }
@@ -245,7 +316,7 @@ impl<'a> Replay<'a> {
                 let Some(Directive::Setting(sql)) = Directive::parse(self.read_text()?) else {
                     return Err(malformed("a setting is unknown"));
                 };
-                writer.execute_unrestricted(&sql).map_err(io_error)
+                writer.change_setting(&sql).map_err(io_error)
             }
             FOREIGN_KEYS if self.kind == CallKind::Migration => {
                 let [is_enforced] = read_array(&mut self.input)?;
@@ -260,25 +331,40 @@ impl<'a> Replay<'a> {
         }
     }
 
-    fn write(&mut self, sql: &str) -> io::Result<()> {
+    /// Completes the last write, which can still fail in a virtual table.
+    fn flush(&self) -> io::Result<()> {
+        self.writer.flush().map_err(|error| failed(self.writer, self.last_statement, error))
+    }
+
+    fn write(&mut self, sql: &'a str) -> io::Result<()> {
         let writer = self.writer;
+        self.last_statement = sql;
         let mut statement = writer.db.prepare_cached(sql).map_err(|e| failed(writer, sql, e))?;
         dump::bind_row(&mut statement, &mut self.input)?;
-        let [is_success] = read_array(&mut self.input)?;
-        let expected = Outcome {
-            is_success: is_success != 0,
-            changes: u32::from_be_bytes(read_array(&mut self.input)?),
-            row_id_hash: u32::from_be_bytes(read_array(&mut self.input)?),
-        };
+        let expected = self.read_outcome()?;
 
         let mut rows = statement.raw_query();
-        let result = writer.run_write(sql, &mut rows).and_then(|()| skip_rows(&mut rows));
-        let actual = writer.end_write(&result);
-        match result {
-            _ if actual == Some(expected) => Ok(()),
-            Err(error) => Err(failed(writer, sql, error)),
-            Ok(()) => Err(diverged(sql, &format!("expected {expected:?}, found {actual:?}"))),
+        let result = writer.run_write(sql, &mut rows, expected.digest.is_some());
+        let result = result.and_then(|()| skip_rows(&mut rows));
+        match writer.end_write(&result).map_err(|error| failed(writer, sql, error))? {
+            Some(actual) if actual == expected => Ok(()),
+            Some(actual) if actual.is_success || !expected.is_success => {
+                Err(other_outcome(sql, expected, actual))
+            }
+            _ => Err(failed(writer, sql, result.expect_err("only a failure has such an outcome"))),
         }
+    }
+
+    fn read_outcome(&mut self) -> io::Result<Outcome> {
+        let [result] = read_array(&mut self.input)?;
+        if result & !(IS_SUCCESS | HAS_DIGEST) != 0 {
+            return Err(malformed(&format!("the result {result} is unknown")));
+        }
+        let changes = u32::from_be_bytes(read_array(&mut self.input)?);
+        let row_id_hash = u32::from_be_bytes(read_array(&mut self.input)?);
+        let digest = (result & HAS_DIGEST != 0).then(|| read_array(&mut self.input));
+        let digest = digest.transpose()?.map(u64::from_be_bytes);
+        Ok(Outcome { is_success: result & IS_SUCCESS != 0, changes, row_id_hash, digest })
     }
 
     fn read_text(&mut self) -> io::Result<&'a str> {
@@ -290,35 +376,6 @@ impl<'a> Replay<'a> {
 fn skip_rows(rows: &mut rusqlite::Rows<'_>) -> Result<()> {
     while rows.next()?.is_some() {}
     Ok(())
-}
-
-fn failed(writer: &Writer, sql: &str, error: Error) -> io::Error {
-    if is_fault(&error) || is_too_big(&error) {
-        return io_error(error);
-    }
-    diverged(sql, &writer.explain(error).to_string().replace(MIGRATION_HINT, ""))
-}
-
-/// The error of a replay whose result differs from the leader's.
-#[derive(Debug)]
-pub(super) struct Divergence(String);
-
-impl fmt::Display for Divergence {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Divergence {}
-
-fn diverged(sql: &str, result: &str) -> io::Error {
-    // This error is logged, and the statement may be an operator's, with a password in it.
-    let sql = redact(sql);
-    io::Error::other(Divergence(format!(
-        "the statement `{sql:.300}` has another result than on the leader ({result}); the data, \
-         an SQL function or the version of SQLite differs. If the other followers have halted \
-         too, the leader is the one that differs. See docs/tasks/divergence.md#state-divergence"
-    )))
 }
 
 fn malformed(reason: &str) -> io::Error {

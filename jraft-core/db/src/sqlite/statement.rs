@@ -167,12 +167,12 @@ impl Write<'_> {
             Some(parameters) => Some(parameters.query(params)?),
             None => self.raw.query(params).map(|_| None)?,
         };
-        tx.with_recorder(|recorder, writer| {
+        let has_digest = tx.with_recorder(|recorder, writer| {
             recorder.start_write(writer, &self.sql, values, &mut self.raw)
         })?;
 
         let mut raw = self.raw.raw_query();
-        let result = tx.writer().run_write(&self.sql, &mut raw);
+        let result = tx.writer().run_write(&self.sql, &mut raw, has_digest);
         let mut rows = Rows { transaction: tx, raw: Some(raw), is_writing: true, is_ahead: true };
         rows.after_step(result)?;
         Ok(rows)

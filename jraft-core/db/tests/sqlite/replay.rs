@@ -208,7 +208,7 @@ fn call_without_writes_and_conversion_have_no_recording() {
 
 /// An upgraded member replays its old log, so never change these bytes.
 #[test]
-fn format_of_recordings_is_stable() {
+fn format_1_is_stable() {
     let migration: &[&[u8]] = &[
         b"\x01\x04",
         b"\x01\0\0\0\x15CREATE TABLE t(a, b);\x01\0\0\0\x01\0\0\0\0",
@@ -225,8 +225,14 @@ fn format_of_recordings_is_stable() {
 
     let leader = Member::new();
     let script = "CREATE TABLE t(a, b); PRAGMA user_version = 7; PRAGMA foreign_keys = ON";
-    assert_eq!(leader.migrate(script).unwrap(), expected[0]);
-    let recorded = leader.commit(&command(), |db| {
+    let [migration, command] = [CallKind::Migration, CallKind::Command].map(|kind| {
+        let mut call = call(kind);
+        call.protocol_version = 2;
+        call.has_mixed_engines = true;
+        call
+    });
+    assert_eq!(leader.commit(&migration, |db| run(db, script)).unwrap(), expected[0]);
+    let recorded = leader.commit(&command, |db| {
         let mut insert = db.prepare("INSERT INTO t VALUES(?, date() || random())")?;
         insert.execute(["x"])?;
         db.savepoint(|| insert.execute([5]).and_then(|_| insert.execute([]))).unwrap_err();
@@ -241,7 +247,7 @@ fn format_of_recordings_is_stable() {
         "x 2030-01-01-972091869234291113"
     );
     let db = member.store.begin().unwrap();
-    assert_contains(member.store.replay(&db, b"\x02\0").unwrap_err(), "has format 2");
+    assert_contains(member.store.replay(&db, b"\x03\0").unwrap_err(), "has format 3");
 }
 
 #[test]

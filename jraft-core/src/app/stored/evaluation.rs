@@ -286,6 +286,7 @@ fn command_call(context: &EvaluationContext, writes: &[u8]) -> Call {
         kind: CallKind::Command,
         protocol_version: context.protocol_version,
         has_mixed_engines: context.has_mixed_engines,
+        is_replayed: true,
         time: context.entry.time,
         seed: context.seed,
         max_bytes: context.max_bytes.saturating_sub(reserved),
@@ -309,6 +310,7 @@ fn migrate<A: StoredApp>(
             kind: CallKind::Migration,
             protocol_version: context.protocol_version,
             has_mixed_engines: context.has_mixed_engines,
+            is_replayed: true,
             time: context.entry.time,
             seed: context.seed.wrapping_add(u128::from(version) << 64),
             max_bytes: context.max_bytes.saturating_sub(writes.len() + RECORDING_OVERHEAD_BYTES),
@@ -365,7 +367,7 @@ pub(super) fn wake_at<A: StoredApp>(
     timeout: Option<Duration>,
     backoff: &mut AbortBackoff,
 ) -> io::Result<Result<Option<GroupTime>, String>> {
-    let call = Call { time, timeout, ..Call::new(CallKind::Command) };
+    let call = Call { time, timeout, is_replayed: false, ..Call::new(CallKind::Command) };
     let mut attempt = || {
         let transaction = store.begin()?;
         let run = || app.wake_at(&transaction, version);

@@ -126,13 +126,15 @@ pub trait Store: Send + Sync + 'static {
     /// Fails on an I/O error, or if `writes` is malformed. The library then drops the transaction.
     ///
     /// Return [`io::ErrorKind::InvalidInput`] if `writes` has another effect than on the leader.
-    /// The member then halts, until the library has replaced its data with the leader's.
+    /// The member then halts, until the library has replaced its data with the leader's. No other
+    /// error may have that kind, which Rust also gives to `EINVAL`.
     fn replay(&self, transaction: &Self::Transaction, writes: &[u8]) -> io::Result<()>;
 
     /// Commits `transaction`, and atomically replaces the header.
     ///
     /// # Errors
-    /// Fails on an I/O error, or if the database rejects the transaction.
+    /// Fails on an I/O error. If the database rejects writes that the leader has accepted, as with
+    /// a deferred constraint, return [`io::ErrorKind::InvalidInput`] like [`replay`](Self::replay).
     fn commit(&self, transaction: Self::Transaction, header: &[u8]) -> io::Result<()>;
 
     /// Returns the header of the last commit, or `None` if the store is new or has been cleared.
@@ -341,6 +343,8 @@ pub struct Call {
     /// Whether some member may have another [engine](Store::engine) than this one. A store whose
     /// replay computes values should then record enough to notice a different result.
     pub has_mixed_engines: bool,
+    /// Whether the members replay the writes. They do not for `wake_at` and `convert`.
+    pub is_replayed: bool,
     /// What the database reports as the current time, also in the replay.
     pub time: GroupTime,
     /// Seeds the random numbers that the database generates, also in the replay.
@@ -360,6 +364,7 @@ impl Call {
             kind,
             protocol_version: PROTOCOL_VERSION,
             has_mixed_engines: false,
+            is_replayed: !matches!(kind, CallKind::Conversion),
             time: GroupTime(0),
             seed: 0,
             max_bytes: usize::MAX,

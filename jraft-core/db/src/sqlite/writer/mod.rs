@@ -4,6 +4,8 @@
 //! same state, whatever ran on the connection before.
 
 mod checks;
+mod digest;
+mod key_triggers;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -16,8 +18,11 @@ use jraft_sqlite_vfs::check_pages_of;
 use parking_lot::Mutex;
 use rusqlite::config::DbConfig;
 use rusqlite::hooks::Action;
+use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Error, ErrorCode, Result, Rows};
 
+use self::digest::{ChangedKeys, DigestCache};
+use self::key_triggers::KeyTriggers;
 use super::connection::{BUSY_TIMEOUT, pragma};
 use super::errors::{is_stale_virtual_table, sql_error};
 use super::extensions::{self, Extensions};
@@ -85,6 +90,10 @@ pub(super) struct Writer {
     has_edited_statistics: Cell<bool>,
     /// `None` until it is needed, and after a change.
     schema: RefCell<Option<Arc<Schema>>>,
+    digest_cache: RefCell<DigestCache>,
+    key_triggers: Cell<KeyTriggers>,
+    /// Whether the current call, or else the last one, runs with those triggers.
+    pub(super) needs_key_triggers: Cell<bool>,
 }
 
 /// The state of the SQL transaction. It begins with the first statement, which many calls lack.
@@ -106,6 +115,8 @@ struct ChangedRows {
     deleted_count: u64,
     /// The value of `total_changes()` before the write, if that is a `DELETE`.
     total_before_deletion: Option<u64>,
+    /// `None` unless the write gets a digest.
+    keys: Option<ChangedKeys>,
 }
 
 /// The result of a write, which must be the same on every member.
@@ -115,6 +126,8 @@ pub(super) struct Outcome {
     pub(super) is_success: bool,
     pub(super) changes: u32,
     pub(super) row_id_hash: u32,
+    /// The [digest] of the stored values, if they could differ between members.
+    pub(super) digest: Option<u64>,
 }
 
 impl Writer {
@@ -137,9 +150,10 @@ impl Writer {
         let rules = Rules::install(&mut db)?;
         let changed_rows = Arc::new(Mutex::new(ChangedRows::default()));
         let for_hook = Arc::clone(&changed_rows);
-        db.update_hook(Some(move |action: Action, _: &str, table: &str, row_id: i64| {
-            for_hook.lock().add(action, table, row_id);
+        db.update_hook(Some(move |action: Action, database: &str, table: &str, row_id: i64| {
+            for_hook.lock().add(action, database, table, row_id);
         }))?;
+        key_triggers::install_function(&db, Arc::clone(&changed_rows))?;
         let deadline = Arc::new(Mutex::new(None));
         let handler_deadline = Arc::clone(&deadline);
         let handler_rules = Arc::clone(&rules);
@@ -167,6 +181,9 @@ impl Writer {
             index_changes: RefCell::default(),
             has_edited_statistics: Cell::new(false),
             schema: RefCell::new(None),
+            digest_cache: RefCell::default(),
+            key_triggers: Cell::new(KeyTriggers::NeverCreated),
+            needs_key_triggers: Cell::new(false),
         })
     }
 
@@ -176,6 +193,8 @@ impl Writer {
         }
         self.value_limit.apply(&self.db);
         self.reload_if_needed()?;
+        // Triggers that are created before the transaction survive its rollback.
+        self.update_key_triggers()?;
         self.begin()?;
         self.inputs.lock().start_call(time, seed);
         if self.db.last_insert_rowid() != -1 || self.db.changes() != 1 {
@@ -197,17 +216,33 @@ impl Writer {
         for statement in self.unrestricted(|db| dump::strings(db, drops, []))? {
             self.execute_unrestricted(&statement)?;
         }
+        self.forget_key_triggers();
         self.restore_settings()
     }
 
     /// Unlike the pragma, this works within a transaction.
     pub(super) fn set_foreign_keys(&self, is_enforced: bool) -> Result<()> {
+        self.digest_cache.take();
         self.db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_enforced).map(|_| ())
     }
 
+    /// Runs the pragma of a [`Directive::Setting`](sql::Directive::Setting).
+    pub(super) fn change_setting(&self, sql: &str) -> Result<()> {
+        self.digest_cache.take();
+        self.execute_unrestricted(sql)
+    }
+
     /// Runs the write `statement` up to its first row. SQLite makes all changes in that step.
-    pub(super) fn run_write(&self, statement: &str, rows: &mut Rows<'_>) -> Result<()> {
+    pub(super) fn run_write(
+        &self,
+        statement: &str,
+        rows: &mut Rows<'_>,
+        has_digest: bool,
+    ) -> Result<()> {
         self.flush()?;
+        self.update_key_triggers()?;
+        let keys = has_digest.then(|| self.unrestricted(|db| ChangedKeys::before(db, statement)));
+        let keys = keys.transpose()?;
         let schema = if sql::changes_schema(statement) { None } else { Some(self.schema()?) };
         self.needs_flush
             .set(schema.as_ref().is_none_or(|schema| !schema.virtual_tables.is_empty()));
@@ -217,7 +252,7 @@ impl Writer {
         let is_deletion = sql::starts_with_any_of(statement, &["delete"]);
         let total_before_deletion = is_deletion.then(|| self.db.total_changes());
         *self.changed_rows.lock() =
-            ChangedRows { schema, total_before_deletion, ..ChangedRows::default() };
+            ChangedRows { schema, total_before_deletion, keys, ..ChangedRows::default() };
 
         self.inputs.lock().start_write();
         let result = rows.next().map(|_| ());
@@ -306,20 +341,23 @@ impl Writer {
     }
 
     /// Ends the write that has just returned `result`. Returns its outcome, or `None` if it has
-    /// failed in a way that a replay could not repeat.
-    pub(super) fn end_write(&self, result: &Result<()>) -> Option<Outcome> {
+    /// failed in a way that a replay could not repeat. Fails if its rows cannot be read.
+    pub(super) fn end_write(&self, result: &Result<()>) -> Result<Option<Outcome>> {
+        let keys = self.changed_rows.lock().keys.take();
         if let Err(error) = result
             && (error.sqlite_error_code() != Some(ErrorCode::ConstraintViolation)
                 || self.db.is_autocommit())
         {
-            return None;
+            return Ok(None);
         }
         self.last_changes.set(self.db.changes());
         let changes = self.db.changes() as u32;
         // How far an undone statement got depends on the query plan, and does not matter.
         let is_undone = result.is_err() && changes == 0;
         let row_id_hash = if is_undone { 0 } else { self.changed_rows.lock().hash as u32 };
-        Some(Outcome { is_success: result.is_ok(), changes, row_id_hash })
+        let digest = keys.map(|keys| if is_undone { Ok(0) } else { self.digest(keys) });
+        let digest = digest.transpose()?;
+        Ok(Some(Outcome { is_success: result.is_ok(), changes, row_id_hash, digest }))
     }
 
     pub(super) fn roll_back_to(&self, savepoint: &str) -> Result<()> {
@@ -382,11 +420,11 @@ impl Writer {
         }
         self.state.set(State::Idle);
         if self.has_changed_schema.take() {
-            self.schema.take();
-            self.needs_reload.set(true);
+            self.forget_schema();
         }
         if self.has_changed_settings.take() {
             self.restore_settings()?;
+            self.forget_key_triggers();
             self.execute_unrestricted(CLOSE_TEMPORARY_DATABASE)?;
         }
         Ok(())
@@ -433,8 +471,14 @@ impl Writer {
 
     fn mark_schema_change(&self) {
         self.has_changed_schema.set(true);
+        self.forget_schema();
+    }
+
+    fn forget_schema(&self) {
         self.needs_reload.set(true);
         self.schema.take();
+        self.digest_cache.take();
+        self.forget_key_triggers();
     }
 
     /// Makes SQLite load the schema and the statistics again. It would otherwise keep those of a
@@ -473,13 +517,16 @@ impl Writer {
 }
 
 impl ChangedRows {
-    fn add(&mut self, action: Action, table: &str, row_id: i64) {
+    fn add(&mut self, action: Action, database: &str, table: &str, row_id: i64) {
         // The row IDs in SQLite's own tables can differ after an import, and those in the index of
         // a virtual table between versions of SQLite.
         let is_index = self.schema.as_ref().is_some_and(|schema| schema.is_index_table(table));
         if !table.starts_with("sqlite_") && !is_index {
             let row_hash = mix(mix(row_id.cast_unsigned()) ^ action as u64);
             self.hash = self.hash.wrapping_add(row_hash);
+            if let Some(keys) = self.keys.as_mut().filter(|_| database == "main") {
+                keys.add(table, [ValueRef::Integer(row_id)]);
+            }
         }
         self.has_max_row_id |= row_id == i64::MAX && action != Action::SQLITE_DELETE;
         self.has_statistics |= table == "sqlite_stat1";
