@@ -12,6 +12,7 @@ mod notes;
 mod operator;
 mod processes;
 mod rows;
+mod secrets;
 mod simulation;
 mod slow_calls;
 mod sqlite;

@@ -101,6 +101,9 @@ pub trait Clock: Send + Sync + 'static {
 ///
 /// Each purpose has its own stream, so adding a consumer does not change the values that other
 /// consumers receive.
+///
+/// The values become request IDs and the seeds of SQL's `random()`. Outside of tests, they must
+/// therefore be cryptographically secure: no value may reveal another, in any stream.
 pub trait Rng: Send + Sync + 'static {
     /// Returns an infinite stream of uniformly distributed values.
     ///
@@ -222,6 +225,7 @@ impl fmt::Debug for Env {
 /// A deterministic [`Rng`]: each stream depends only on the seed and its purpose.
 ///
 /// It uses xoshiro256++, whose output is stable across versions, unlike that of `rand`'s `StdRng`.
+/// That output is predictable, so use it only in tests.
 #[derive(Clone, Copy, Debug)]
 pub struct SeededRng(u64);
 

@@ -5,14 +5,14 @@
 //! time when it applies an entry. In a *hash check*, all members hash their state at the same log
 //! index, and the leader compares the hashes.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use jraft_spi::LogIndex;
 use jraft_spi::env::{MonoTime, SpawnTarget};
 use jraft_spi::message::SupportedVersions;
 
-use super::dedup::request_id::RequestId;
+use super::dedup::request_id::{RandomIds, RequestId};
 use super::forward::queue::CommandQueue;
 use super::forward::tracker::Tracker;
 use super::hash_check::local_hashes::{LocalHashes, compute_hash};
@@ -60,8 +60,8 @@ pub(crate) struct ForwardingState {
     pub(super) hashes: Arc<LocalHashes>,
     /// The local node. Set just before the listener opens.
     node: Mutex<Option<Node>>,
-    /// The counter for generated request IDs.
-    request_counter: AtomicU64,
+    /// Set when the first request ID is generated.
+    request_ids: OnceLock<RandomIds>,
     /// How long the last call of `on_snapshot_save` took, in nanoseconds. No command is applied
     /// during that call.
     snapshot_encoding_nanos: AtomicU64,
@@ -86,7 +86,7 @@ impl ForwardingState {
             are_timers_paused,
             hashes: Arc::default(),
             node: Mutex::new(None),
-            request_counter: AtomicU64::new(0),
+            request_ids: OnceLock::new(),
             snapshot_encoding_nanos: AtomicU64::new(0),
         })
     }
@@ -237,10 +237,12 @@ impl Member {
         node.group_time().unwrap_or_else(|| node.env.clock.wall().into())
     }
 
-    /// Generates a request ID from this member's estimate of the group time, its origin and a
-    /// counter.
+    /// Generates a request ID from this member's estimate of the group time.
     pub(super) fn new_request_id(&self) -> RequestId {
-        let sequence = self.forwarding.request_counter.fetch_add(1, Ordering::Relaxed);
-        RequestId::new(self.estimated_time(), self.forwarding.tracker.origin(), sequence as u16)
+        let ids = self.forwarding.request_ids.get_or_init(|| {
+            let purpose = format!("request IDs of {}", self.forwarding.tracker.origin());
+            RandomIds::new(self.node.inner().env.rng.stream(&purpose))
+        });
+        ids.next(self.estimated_time())
     }
 }

@@ -14,6 +14,8 @@ use rusqlite::{Connection, Result, params_from_iter};
 use super::bindable::bindable;
 use super::errors::refused;
 use super::limits::ValueLimit;
+use super::random::{Consumer, Generator};
+use super::recording::Format;
 use super::sql::{self, is_any_of};
 
 const USE_COMMAND: &str = "put the value into the command";
@@ -40,15 +42,22 @@ const DATE_KEYWORDS: [(&str, &str); 3] =
 /// Converts a parameter in milliseconds into a time that behaves like `'now'`.
 const NOW: &str = "strftime('%Y-%m-%d %H:%M:%fZ', ? / 1000.0, 'unixepoch')";
 
+/// What determines the results of the functions in one call, and in its replay.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CallValues {
+    pub(super) format: Format,
+    pub(super) time: GroupTime,
+    pub(super) seed: u128,
+}
+
 /// The time and the random numbers of the current call.
 #[derive(Debug, Default)]
 pub(super) struct Inputs {
-    time_ms: i64,
-    seed: u128,
+    values: CallValues,
     /// Reads are not replayed, so they must not affect what a write gets.
     is_writing: bool,
-    numbers_for_writes: u64,
-    numbers_for_reads: u64,
+    /// One for each [`Consumer`], from its first number on.
+    generators: [Option<Generator>; 2],
     has_written_time: bool,
     /// The date functions to which the last write has passed `'now'`.
     functions_with_now: DateFunctions,
@@ -122,9 +131,9 @@ impl Inputs {
         Ok(inputs)
     }
 
-    pub(super) fn start_call(&mut self, time: GroupTime, seed: u128) {
+    pub(super) fn start_call(&mut self, values: CallValues) {
         let builtins = self.builtins.take();
-        *self = Self { time_ms: time.0.cast_signed(), seed, builtins, ..Self::default() };
+        *self = Self { values, builtins, ..Self::default() };
     }
 
     pub(super) fn start_write(&mut self) {
@@ -142,25 +151,19 @@ impl Inputs {
 
     /// Returns the time, if a write of this call has used it.
     pub(super) fn used_time(&self) -> Option<GroupTime> {
-        self.has_written_time.then_some(GroupTime(self.time_ms.cast_unsigned()))
+        self.has_written_time.then_some(self.values.time)
     }
 
     /// Returns the seed, if a write of this call has used it.
     pub(super) fn used_seed(&self) -> Option<u128> {
-        (self.numbers_for_writes > 0).then_some(self.seed)
+        self.generators[Consumer::Writes as usize].is_some().then_some(self.values.seed)
     }
 
-    /// SplitMix64 from the low half of the seed, mixed again with the high half.
-    const fn next_random(&mut self) -> u64 {
-        let position = if self.is_writing {
-            self.numbers_for_writes += 1;
-            self.numbers_for_writes
-        } else {
-            self.numbers_for_reads += 1;
-            self.numbers_for_reads.wrapping_neg()
-        };
-        let state = (self.seed as u64).wrapping_add(position.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        mix(mix(state) ^ (self.seed >> 64) as u64)
+    fn next_random(&mut self) -> u64 {
+        let consumer = if self.is_writing { Consumer::Writes } else { Consumer::Reads };
+        let CallValues { format, seed, .. } = self.values;
+        let generator = &mut self.generators[consumer as usize];
+        generator.get_or_insert_with(|| Generator::new(format, seed, consumer)).next_number()
     }
 
     fn random_blob(&mut self, len: ValueRef<'_>, limit: &ValueLimit) -> Result<Vec<u8>> {
@@ -181,7 +184,7 @@ impl Inputs {
 
     fn format_now(&mut self, function: &str) -> Result<Value> {
         self.has_written_time |= self.is_writing;
-        let time = ValueRef::Integer(self.time_ms);
+        let time = ValueRef::Integer(self.values.time.0.cast_signed());
         self.builtin(&format!("SELECT {function}({NOW})"), &[time])
     }
 
@@ -208,7 +211,7 @@ impl Inputs {
                 }
             } else if is_subsecond || is_any_of(word, &["now"]) {
                 has_now = true;
-                *argument = ValueRef::Integer(self.time_ms);
+                *argument = ValueRef::Integer(self.values.time.0.cast_signed());
                 expressions[position] = NOW;
                 if is_subsecond && name != "timediff" {
                     expressions.push("'subsec'");
@@ -263,13 +266,6 @@ pub(super) fn check_calls(definition: &str, derived: DateFunctions) -> Result<()
 
 fn local_time_error(function: &str) -> rusqlite::Error {
     refused(&format!("{function}() in the local time zone, in a write; add a fixed offset"))
-}
-
-/// The finalizer of SplitMix64.
-pub(super) const fn mix(mut number: u64) -> u64 {
-    number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    number ^ (number >> 31)
 }
 
 /// Returns the word that a date function would read, or an empty string.

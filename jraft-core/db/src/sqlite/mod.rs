@@ -8,8 +8,11 @@
 //!
 //! In a [`Transaction`], `CURRENT_TIMESTAMP` and `'now'` are the
 //! [group time](jraft_core::ApplyContext::time) of the command. `random()` and `randomblob()` are
-//! seeded from its log entry. Both work in defaults and triggers too. The numbers are predictable,
-//! so generate a secret in Rust, and pass it as a parameter.
+//! seeded from its log entry. Both work in defaults and triggers too.
+//!
+//! As in plain SQLite, the numbers come from ChaCha20, so `randomblob(16)` can be a session token.
+//! Each call has its own random key of 128 bits, which the log stores. The numbers are predictable
+//! until the group has reached protocol version 3, and in the conversion of a backup from before.
 //!
 //! # Statements that are refused
 //!
@@ -207,6 +210,7 @@ mod parameters;
 mod prepare;
 mod profile;
 mod query;
+mod random;
 mod recorder;
 mod recording;
 mod retained;

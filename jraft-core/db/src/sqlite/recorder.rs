@@ -9,6 +9,7 @@ use rusqlite::{Error, ErrorCode, Result, Rows, Statement};
 
 use super::bindable::bindable;
 use super::errors::{is_fault, refused, sql_error};
+use super::functions::CallValues;
 use super::recording::{Encoder, Format};
 use super::sql::{self, Directive};
 use super::writer::Writer;
@@ -102,7 +103,9 @@ impl Recorder {
         self.check_deadline(writer)?;
         if self.progress == Progress::Unused {
             self.progress = Progress::HasRead;
-            let result = writer.start_call(self.call.kind, self.call.time, self.call.seed);
+            let Call { kind, protocol_version, time, seed, .. } = self.call;
+            let values = CallValues { format: Format::at(protocol_version), time, seed };
+            let result = writer.start_call(kind, values);
             self.fail_on_error(writer, result)?;
         }
         Ok(())

@@ -14,7 +14,7 @@
 //! result:    01 (is a success) | 02 (has a digest)
 //! ```
 //!
-//! Format 1 has neither key triggers nor digests.
+//! Format 1 has neither key triggers nor digests, and other [random numbers](super::random).
 //!
 //! Numbers are big-endian, and fields and values are those of an [export](super::dump). Steps that
 //! were rolled back are replayed too, because later ones can observe them in `last_insert_rowid()`.
@@ -38,7 +38,7 @@ use rusqlite::types::ValueRef;
 use super::divergence::{failed, other_outcome};
 use super::dump;
 use super::errors::io_error;
-use super::functions::Inputs;
+use super::functions::{CallValues, Inputs};
 use super::sql::Directive;
 use super::writer::{Outcome, Writer};
 use crate::files::{read_array, take_field, write_field};
@@ -68,9 +68,10 @@ const EXTENSIONS: u8 = 8;
 const FIELD_FITS: &str = "SQLite limits statements and values to 2 GiB";
 
 /// The version of a recording.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Format {
     V1 = 1,
+    #[default]
     V2 = 2,
 }
 
@@ -253,7 +254,9 @@ fn decode_and_execute(writer: &Writer, mut input: &[u8]) -> io::Result<()> {
     let seed = if flags & HAS_SEED == 0 { 0 } else { u128::from_be_bytes(read_array(&mut input)?) };
     let kind = if flags & IS_MIGRATION == 0 { CallKind::Command } else { CallKind::Migration };
     writer.needs_key_triggers.set(flags & HAS_KEY_TRIGGERS != 0);
-    writer.start_call(kind, GroupTime(time), seed).map_err(io_error)?;
+    writer
+        .start_call(kind, CallValues { format, time: GroupTime(time), seed })
+        .map_err(io_error)?;
 
     let mut replay = Replay {
         writer,

@@ -11,6 +11,7 @@ mod extensions;
 mod limits;
 mod migrations;
 mod parameters;
+mod random;
 mod reads;
 mod replay;
 mod sizes;

@@ -8,7 +8,8 @@
 use std::io;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
+use jraft_spi::snapshot::sha256;
 use jraft_spi::storage::is_disk_full;
 use jraft_spi::{RaftError, Status};
 
@@ -31,6 +32,8 @@ use crate::state_machine::{
 const MAX_FAILURE_LEN: usize = 4 << 10;
 /// The length that precedes each recording.
 const RECORDING_OVERHEAD_BYTES: usize = 4;
+/// An older build may convert a snapshot with a lower protocol version, and uses the seed 0.
+const SECRET_CONVERSION_SEED_SINCE: u32 = 3;
 
 /// One round of evaluations, in a transaction that is never committed.
 pub(super) struct StoredRound<'a, A: StoredApp> {
@@ -122,7 +125,8 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
             return Ok(Ok(()));
         }
 
-        // The command must not repeat the random numbers of `on_time`.
+        // The command must not repeat the random numbers of `on_time`. A store's generator does
+        // not reveal its seed, so the seeds of one entry need only differ.
         let call = Call { seed: !context.seed, ..command_call(context, writes) };
         let transaction = &self.transaction;
         let run = || self.app.on_time(transaction, &context.entry);
@@ -328,8 +332,7 @@ fn migrate<A: StoredApp>(
     Ok(Ok(writes))
 }
 
-/// Creates the schema of the snapshot's version in `transaction`, and converts the snapshot. All
-/// members must get the same result, so the seed is fixed.
+/// Creates the schema of the snapshot's version in `transaction`, and converts the snapshot.
 pub(super) fn convert<A: StoredApp>(
     app: &A,
     store: &DynStore<A>,
@@ -338,23 +341,40 @@ pub(super) fn convert<A: StoredApp>(
     entry: &ApplyContext,
     protocol_version: u32,
 ) -> io::Result<()> {
+    let seed = conversion_seed(snapshot, protocol_version)?;
     let context = EvaluationContext {
         entry: *entry,
         protocol_version,
         has_mixed_engines: false,
-        seed: 0,
+        seed,
         max_bytes: usize::MAX,
         timeout: Duration::MAX,
         are_timers_paused: false,
     };
     migrate(app, store, transaction, &context, /* from */ 0)?.map_err(io::Error::other)?;
 
-    let call = Call { protocol_version, time: entry.time, ..Call::new(CallKind::Conversion) };
+    let call = Call { protocol_version, time: entry.time, seed, ..Call::new(CallKind::Conversion) };
     let run = || app.convert(transaction, snapshot, entry.version);
     match record::<A, _>(store, transaction, &call, "convert", run)? {
         Ok(_) => Ok(()),
         Err(failure) => Err(io::Error::other(failure.of("convert").message)),
     }
+}
+
+/// Returns the seed of a conversion. All members must get the same without a leader, so it is a
+/// hash of the snapshot. Only those who can read the backup know it.
+fn conversion_seed(snapshot: &SnapshotReader, protocol_version: u32) -> io::Result<u128> {
+    if protocol_version < SECRET_CONVERSION_SEED_SINCE {
+        return Ok(0);
+    }
+    let mut names: Vec<&str> = snapshot.names().collect();
+    names.sort_unstable();
+    // The prefix keeps the hash from being that of a file, which the snapshot's table shows.
+    let mut hash = sha256(|hasher| {
+        hasher.write_all(b"seed of a conversion")?;
+        names.iter().try_for_each(|name| io::copy(&mut snapshot.open(name)?, hasher).map(drop))
+    })?;
+    Ok(hash.get_u128())
 }
 
 /// Returns the result of [`StoredApp::wake_at`], or why it has failed. Discards its writes.

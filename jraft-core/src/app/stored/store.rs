@@ -347,7 +347,9 @@ pub struct Call {
     pub is_replayed: bool,
     /// What the database reports as the current time, also in the replay.
     pub time: GroupTime,
-    /// Seeds the random numbers that the database generates, also in the replay.
+    /// Seeds the random numbers that the database generates, also in the replay. Applications use
+    /// them as secrets, so make this the key of a cryptographically secure generator. The calls of
+    /// one entry have related seeds, and that of `wake_at` is 0.
     pub seed: u128,
     /// The call fails if its encoded writes exceed this size. Stop recording there, so that it
     /// cannot exhaust the memory.

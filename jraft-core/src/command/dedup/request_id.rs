@@ -29,12 +29,11 @@ use crate::sync::atomic::{AtomicU64, Ordering};
 pub struct RequestId(u128);
 
 impl RequestId {
-    /// Builds an ID from a timestamp, a random number that identifies the generating member
-    /// (`origin`), and the value of that member's request counter (`number`).
-    pub(crate) fn new(created_at: GroupTime, origin: u64, number: u16) -> Self {
+    /// Builds an ID from a timestamp, and the `high` and `low` parts of its random bits.
+    pub(crate) fn new(created_at: GroupTime, high: u64, low: u16) -> Self {
         let mut random = [0; 10];
-        random[..8].copy_from_slice(&origin.to_be_bytes());
-        random[8..].copy_from_slice(&number.to_be_bytes());
+        random[..8].copy_from_slice(&high.to_be_bytes());
+        random[8..].copy_from_slice(&low.to_be_bytes());
         Self(uuid::Builder::from_unix_timestamp_millis(created_at.0, &random).into_uuid().as_u128())
     }
 
@@ -65,7 +64,7 @@ impl RequestId {
     }
 }
 
-/// Generates the IDs for remote clients. No ID reveals another one.
+/// Generates request IDs and session IDs. No ID reveals another one.
 pub(crate) struct RandomIds {
     secret: [u64; 2],
     counter: AtomicU64,
@@ -77,7 +76,7 @@ impl RandomIds {
     }
 
     pub(crate) fn next(&self, created_at: GroupTime) -> RequestId {
-        // The outputs of `Env::rng` are not used directly, because they reveal its state.
+        // Unlike a stream of `Env::rng`, this needs no lock.
         let input = [self.secret[0], self.secret[1], self.counter.fetch_add(1, Ordering::Relaxed)];
         let random = super::owner::secure_hash(input.map(u64::to_be_bytes).as_flattened());
         RequestId::new(created_at, (random >> 64) as u64, random as u16)

@@ -418,7 +418,7 @@ mod tests {
     const HASH: Fingerprint = 1;
 
     fn id(number: u64) -> RequestId {
-        RequestId::new(GroupTime(number), /* origin */ 1, /* counter */ 0)
+        RequestId::new(GroupTime(number), /* high */ 1, /* low */ 0)
     }
 
     /// Returns a table with a request for each of `ids`. All have the fingerprint `HASH` and

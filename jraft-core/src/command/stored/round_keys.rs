@@ -112,7 +112,7 @@ mod tests {
     const OWNER: Owner = Owner::NONE;
 
     fn id(created_at: u64) -> RequestId {
-        RequestId::new(GroupTime(created_at), /* origin */ 1, /* number */ 0)
+        RequestId::new(GroupTime(created_at), /* high */ 1, /* low */ 0)
     }
 
     fn call(sequence: u64, first_pending: u64) -> SessionCall {

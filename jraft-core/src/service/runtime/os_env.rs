@@ -1,16 +1,17 @@
-//! The production `Env`: the system clock, tokio tasks, OS threads and a random number generator
-//! with a random seed.
+//! The production `Env`: the system clock, tokio tasks, OS threads and secure random numbers.
 
 #![allow(clippy::disallowed_methods, reason = "`Env` is the wrapper for these banned calls")]
 
 use std::future::Future;
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use chacha20::ChaCha20Rng;
+use chacha20::rand_core::{Rng as _, SeedableRng as _};
 use futures_util::FutureExt;
-use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
+use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, Rng, SpawnTarget, Spawner};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 
@@ -28,6 +29,7 @@ pub(in crate::service) struct LoopThread {
 
 impl LoopThread {
     pub(in crate::service) fn start(number: usize, log: &slog::Logger) -> std::io::Result<Self> {
+        let rng = SecureRng::new()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let stop = Arc::new(Notify::new());
@@ -47,7 +49,7 @@ impl LoopThread {
         let spawner = OsSpawner { handle, pool: Arc::clone(&pool), log: log.clone() };
         let env = Env::new(
             Arc::new(OsClock { start: uptime(), event_loop }),
-            Arc::new(SeededRng::new(entropy())),
+            Arc::new(rng),
             Arc::new(spawner),
             log,
         );
@@ -72,8 +74,25 @@ pub(in crate::service) fn start_thread(
     application_thread(name).spawn(move || block_on(task)).map(drop)
 }
 
-fn entropy() -> u64 {
-    RandomState::new().build_hasher().finish()
+/// ChaCha20 with a key from the operating system. All streams draw from one generator, which would
+/// be too large to keep for each timer of each group.
+struct SecureRng(Arc<Mutex<ChaCha20Rng>>);
+
+impl SecureRng {
+    fn new() -> std::io::Result<Self> {
+        let mut key = [0; 32];
+        getrandom::fill(&mut key).map_err(|error| {
+            std::io::Error::other(format!("cannot get random numbers from the system: {error}"))
+        })?;
+        Ok(Self(Arc::new(Mutex::new(ChaCha20Rng::from_seed(key)))))
+    }
+}
+
+impl Rng for SecureRng {
+    fn stream(&self, _purpose: &str) -> Box<dyn FnMut() -> u64 + Send> {
+        let generator = Arc::clone(&self.0);
+        Box::new(move || generator.lock().next_u64())
+    }
 }
 
 fn time_since(start: Duration) -> MonoTime {
@@ -162,5 +181,26 @@ async fn log_panic(task: impl Future<Output = ()>, name: &'static str, log: slog
     if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
         let text = panic_text(&*panic);
         slog::error!(log, "internal task panicked"; "task" => name, "panic" => text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn no_stream_repeats_another() {
+        let log = slog::Logger::root(slog::Discard, slog::o!());
+        let mut values = BTreeSet::new();
+        for number in 0..2 {
+            let thread = LoopThread::start(number, &log).unwrap();
+            for purpose in ["origin", "origin", "seeds"] {
+                let mut stream = thread.env.rng.stream(purpose);
+                values.extend([stream(), stream()]);
+            }
+        }
+        assert_eq!(values.len(), 12);
     }
 }

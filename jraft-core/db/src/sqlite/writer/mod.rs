@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use jraft_core::GroupTime;
 use jraft_core::store::CallKind;
 use jraft_sqlite_vfs::check_pages_of;
 use parking_lot::Mutex;
@@ -26,10 +25,11 @@ use self::key_triggers::KeyTriggers;
 use super::connection::{BUSY_TIMEOUT, pragma};
 use super::errors::{is_stale_virtual_table, sql_error};
 use super::extensions::{self, Extensions};
-use super::functions::{Inputs, mix};
+use super::functions::{CallValues, Inputs};
 use super::header_table::{self, Field};
 use super::limits::ValueLimit;
 use super::profile::Profile;
+use super::random::mix;
 use super::retained::Retained;
 use super::rules::{Rules, internal};
 use super::schema::Schema;
@@ -187,7 +187,7 @@ impl Writer {
         })
     }
 
-    pub(super) fn start_call(&self, kind: CallKind, time: GroupTime, seed: u128) -> Result<()> {
+    pub(super) fn start_call(&self, kind: CallKind, values: CallValues) -> Result<()> {
         if kind != CallKind::Command {
             self.has_changed_settings.set(true);
         }
@@ -196,7 +196,7 @@ impl Writer {
         // Triggers that are created before the transaction survive its rollback.
         self.update_key_triggers()?;
         self.begin()?;
-        self.inputs.lock().start_call(time, seed);
+        self.inputs.lock().start_call(values);
         if self.db.last_insert_rowid() != -1 || self.db.changes() != 1 {
             self.control(RESET_COUNTERS)?;
         }
