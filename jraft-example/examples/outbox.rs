@@ -19,13 +19,15 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::stdin;
 
-use jraft_core::{App, AppHandle, RaftGroupService, Rejection};
+use jraft_core::{App, AppHandle, ApplyContext, RaftGroupService, Rejection};
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Shop {
-    orders: u64,
-    /// Unsent emails, by order number.
+    /// The fencing token of the command being applied. Unlike a counter, it does not repeat after a
+    /// restore from a backup.
+    token: u64,
+    /// Unsent emails, by the token of their order.
     outbox: BTreeMap<u64, String>,
 }
 
@@ -43,13 +45,16 @@ impl App for Shop {
     fn apply(&mut self, command: Command) {
         match command {
             Command::Order(item) => {
-                self.orders += 1;
-                self.outbox.insert(self.orders, format!("thank you for ordering {item}"));
+                self.outbox.insert(self.token, format!("thank you for ordering {item}"));
             }
             Command::Sent(order) => {
                 self.outbox.remove(&order);
             }
         }
+    }
+
+    fn on_time(&mut self, context: &ApplyContext) {
+        self.token = context.id.fencing_token();
     }
 }
 
@@ -64,7 +69,7 @@ async fn send_emails(shop: &AppHandle<Shop>) {
             Err(_) => return,
         };
         // An email can be sent more than once: if the leader crashes before `Sent` commits, the
-        // next leader sends it again. The receiver can deduplicate by order number.
+        // next leader sends it again. The receiver can deduplicate by the token.
         println!("email {order}: {text}");
         if let Err(error) = shop.propose(Command::Sent(order)).await {
             println!("email {order} stays in the outbox: {error}");

@@ -541,14 +541,14 @@ fn outbox_resumes_on_next_leader() {
         )
     };
     let mut members: Vec<ConsoleMember> = peers.iter().map(start).collect();
-    let email = "email 1: thank you for ordering tea";
+    let email = "thank you for ordering tea";
     let leader = order_and_find_sender(&mut members, "tea", email);
     sleep_ms(300);
     for (index, member) in members.iter().enumerate().filter(|(index, _)| *index != leader) {
         assert!(!member.process.stdout().contains(email), "follower {index} must not send email");
     }
     drop(members.remove(leader));
-    order_and_find_sender(&mut members, "milk", "email 2: thank you for ordering milk");
+    order_and_find_sender(&mut members, "milk", "thank you for ordering milk");
 }
 
 /// Places an order on the first member. Returns the index of the member that sends `email`.
@@ -556,7 +556,7 @@ fn order_and_find_sender(members: &mut [ConsoleMember], item: &str, email: &str)
     members[0].process.write_line(item);
     for _ in 0..1000 {
         let (index, line) = next_line_of_any(members);
-        if line == email {
+        if line.starts_with("email ") && line.ends_with(email) {
             return index;
         }
         // Orders are rejected while there is no leader.

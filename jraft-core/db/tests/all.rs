@@ -10,6 +10,7 @@ mod failures;
 mod groups;
 mod notes;
 mod operator;
+mod outbox;
 mod processes;
 mod rows;
 mod secrets;

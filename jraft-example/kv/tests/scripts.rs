@@ -123,22 +123,25 @@ fn paused_holder_is_fenced_out_after_failover() {
     let leader = cluster.wait_until_balanced().groups[1].leader.clone().unwrap();
     let leader = cluster.index_of(&leader.to_string());
     let [paused, next] = &mut [1, 2].map(|it| cluster[(leader + it) % 3].connect());
-    let write = |token| {
+    let write = |token: &str| {
         let script = "if ARGV[1] + 0 < (redis.call('get', 'report') or 0) + 0 then return false end \
             return redis.call('set', 'report', ARGV[1])";
         format!("EVAL `{script}` 0 {token}")
     };
 
-    check(paused, &acquire(600_000), ":1");
+    let first = call(paused, &acquire(600_000)).replace(':', "");
     check(next, &acquire(600_000), "nil");
-    check(paused, &write(1), "OK");
-    check(paused, "SET lock 1 IFEQ 1 PX 500", "OK");
+    check(paused, &write(&first), "OK");
+    // A restore can set the counter back.
+    check(paused, "SET token 0", "OK");
+    let renew = format!("SET lock {first} IFEQ {first} PX 500");
+    check(paused, &renew, "OK");
     cluster[leader].kill();
-    wait_until("the lock to expire", || call(next, &acquire(600_000)) == ":2");
-    check(next, &write(2), "OK");
-    check(paused, &write(1), "nil");
-    check_all(
-        paused,
-        "SET lock 1 IFEQ 1 PX 500 => nil\nDELIFEQ lock 1 => :0\nMGET lock report => [2 2]",
-    );
+    wait_until("the lock to expire", || call(next, &acquire(600_000)).starts_with(':'));
+    let second = call(next, "GET lock");
+    check(next, &write(&second), "OK");
+    check(paused, &write(&first), "nil");
+    check(paused, &renew, "nil");
+    check(paused, &format!("DELIFEQ lock {first}"), ":0");
+    check(paused, "MGET lock report", &format!("[{second} {second}]"));
 }

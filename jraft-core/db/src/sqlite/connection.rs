@@ -12,6 +12,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, Result};
 
 use super::errors::{io_error, is_corruption};
+use super::functions::declare_fencing_token;
 use super::limits::ValueLimit;
 use super::prepare::{Prepare, prepare_without_writes};
 
@@ -74,6 +75,7 @@ impl Connector {
         // Closing would otherwise delete the log by its name, which may belong to a newer database.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
         db.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
+        declare_fencing_token(&db)?;
         Ok(db)
     }
 }

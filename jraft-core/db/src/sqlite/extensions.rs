@@ -19,6 +19,7 @@ use rusqlite::{Connection, Result};
 
 use super::dump;
 use super::errors::refused;
+use super::functions::declare_fencing_token;
 use super::sql::{self, Reference};
 
 /// The protocol version from which a database without `jraft_extensions` has no extensions.
@@ -99,6 +100,7 @@ impl Extensions {
     pub(super) fn of(db: &Connection) -> Result<Self> {
         let unprepared = Connection::open_in_memory()?;
         jraft_sqlite_vfs::correct_printf(&unprepared)?;
+        declare_fencing_token(&unprepared)?;
         let built_in = list(&unprepared)?;
         Ok(Self(list(db)?.difference(&built_in).cloned().collect()))
     }

@@ -16,6 +16,7 @@ use super::dump;
 use super::errors::describe_violation;
 use super::extensions;
 use super::failing_writes::failing_write;
+use super::functions::declare_fencing_token;
 use super::virtual_tables::{MODULES, VirtualTable};
 
 /// The size of the buffers, and thus the interval between two reports of progress.
@@ -71,6 +72,7 @@ impl FileOptions {
 
     fn prepared(&self, db: rusqlite::Result<Connection>) -> io::Result<Connection> {
         let db = db.map_err(sql_error)?;
+        declare_fencing_token(&db).map_err(sql_error)?;
         if let Some(prepare) = &self.prepare {
             prepare(&db).map_err(sql_error)?;
         }

@@ -1,4 +1,5 @@
-//! Replaces the SQL functions that read the clock or the operating system's random numbers.
+//! Replaces the SQL functions that read the clock or the operating system's random numbers, and
+//! adds the one that returns the fencing token.
 //!
 //! The replacements also serve column defaults and triggers. Their results are part of the format
 //! of recordings, because a replay computes them again.
@@ -6,6 +7,7 @@
 use std::sync::Arc;
 
 use jraft_core::GroupTime;
+use jraft_core::store::Call;
 use parking_lot::Mutex;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::{FromSql, Value, ValueRef};
@@ -17,6 +19,9 @@ use super::limits::ValueLimit;
 use super::random::{Consumer, Generator};
 use super::recording::Format;
 use super::sql::{self, is_any_of};
+
+/// The function that returns the fencing token of the log entry.
+const FENCING_TOKEN: &str = "jraft_fencing_token";
 
 const USE_COMMAND: &str = "put the value into the command";
 
@@ -48,9 +53,20 @@ pub(super) struct CallValues {
     pub(super) format: Format,
     pub(super) time: GroupTime,
     pub(super) seed: u128,
+    /// `None` if a member that replays the call may lack the function.
+    pub(super) fencing_token: Option<u64>,
 }
 
-/// The time and the random numbers of the current call.
+impl CallValues {
+    pub(super) fn of(call: &Call) -> Self {
+        let format = Format::at(call.protocol_version);
+        let has_fencing_token = format >= Format::V2 || !call.is_replayed;
+        let fencing_token = has_fencing_token.then_some(call.fencing_token);
+        Self { format, time: call.time, seed: call.seed, fencing_token }
+    }
+}
+
+/// The values of the current call, and which of them its writes have used.
 #[derive(Debug, Default)]
 pub(super) struct Inputs {
     values: CallValues,
@@ -59,6 +75,7 @@ pub(super) struct Inputs {
     /// One for each [`Consumer`], from its first number on.
     generators: [Option<Generator>; 2],
     has_written_time: bool,
+    has_written_fencing_token: bool,
     /// The date functions to which the last write has passed `'now'`.
     functions_with_now: DateFunctions,
     /// A connection that still has SQLite's own date functions.
@@ -128,6 +145,8 @@ impl Inputs {
         db.create_scalar_function("randomblob", 1, flags, move |call| {
             shared.lock().random_blob(call.get_raw(0), &limit)
         })?;
+        let shared = Arc::clone(&inputs);
+        db.create_scalar_function(FENCING_TOKEN, 0, flags, move |_| shared.lock().fencing_token())?;
         Ok(inputs)
     }
 
@@ -157,6 +176,17 @@ impl Inputs {
     /// Returns the seed, if a write of this call has used it.
     pub(super) fn used_seed(&self) -> Option<u128> {
         self.generators[Consumer::Writes as usize].is_some().then_some(self.values.seed)
+    }
+
+    /// Returns the fencing token, if a write of this call has used it.
+    pub(super) fn used_fencing_token(&self) -> Option<u64> {
+        self.values.fencing_token.filter(|_| self.has_written_fencing_token)
+    }
+
+    fn fencing_token(&mut self) -> Result<i64> {
+        let token = self.values.fencing_token.ok_or_else(fencing_token_error)?;
+        self.has_written_fencing_token |= self.is_writing;
+        Ok(token.cast_signed())
     }
 
     fn next_random(&mut self) -> u64 {
@@ -235,6 +265,27 @@ impl Inputs {
         let arguments = arguments.iter().copied().map(bindable);
         statement.query_row(params_from_iter(arguments), |row| row.get(0))
     }
+}
+
+/// Lets `db` load a schema that calls [`FENCING_TOKEN`]. Only a writer can compute it.
+pub(super) fn declare_fencing_token(db: &Connection) -> Result<()> {
+    let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
+    db.create_scalar_function(FENCING_TOKEN, 0, flags, |_| -> Result<Value> {
+        Err(refused(&format!("{FENCING_TOKEN}() outside of a command or a migration")))
+    })
+}
+
+/// Fails if the write `statement` names [`FENCING_TOKEN`]. A member that lacks the function could
+/// not compile it, even if no row needs the value.
+pub(super) fn check_has_no_fencing_token(statement: &str) -> Result<()> {
+    if sql::has_name(statement, FENCING_TOKEN) { Err(fencing_token_error()) } else { Ok(()) }
+}
+
+fn fencing_token_error() -> rusqlite::Error {
+    refused(&format!(
+        "{FENCING_TOKEN}() before protocol version 3; upgrade all members first, or pass \
+         `context.id.fencing_token()` as a parameter"
+    ))
 }
 
 /// Fails if the text of a `definition` shows a call that a write may not make. `derived` are the

@@ -14,6 +14,13 @@
 //! Each call has its own random key of 128 bits, which the log stores. The numbers are predictable
 //! until the group has reached protocol version 3, and in the conversion of a backup from before.
 //!
+//! # Fencing tokens
+//!
+//! In a [`Transaction`], `jraft_fencing_token()` is the
+//! [fencing token](jraft_core::LogId::fencing_token) of the log entry, also in a default or a
+//! trigger. Unlike a row ID, it does not repeat after a restore, so use it in each ID that another
+//! system stores. All rows of one entry get the same token. It needs protocol version 3.
+//!
 //! # Statements that are refused
 //!
 //! Every member must compute the same result, so these fail in a [`Transaction`]:

@@ -103,9 +103,7 @@ impl Recorder {
         self.check_deadline(writer)?;
         if self.progress == Progress::Unused {
             self.progress = Progress::HasRead;
-            let Call { kind, protocol_version, time, seed, .. } = self.call;
-            let values = CallValues { format: Format::at(protocol_version), time, seed };
-            let result = writer.start_call(kind, values);
+            let result = writer.start_call(self.call.kind, CallValues::of(&self.call));
             self.fail_on_error(writer, result)?;
         }
         Ok(())

@@ -1,8 +1,9 @@
 //! The format in which the log carries the writes of one call, and their replay.
 //!
 //! ```text
-//! recording: format u8, flags u8, [time u64], [seed u128], step...
+//! recording: format u8, flags u8, [time u64], [seed u128], [fencing token u64], step...
 //! flags:     01 (has a time) | 02 (has a seed) | 04 (is a migration) | 08 (has key triggers)
+//!          | 10 (has a fencing token)
 //! step:      01, SQL field, value per parameter, outcome     a write
 //!          | 02, number u32, value per parameter, outcome    one with the SQL of an earlier 01
 //!          | 03, step..., 04                                 steps that were rolled back
@@ -14,7 +15,8 @@
 //! result:    01 (is a success) | 02 (has a digest)
 //! ```
 //!
-//! Format 1 has neither key triggers nor digests, and other [random numbers](super::random).
+//! Format 1 has no key triggers, digests or fencing tokens, and other
+//! [random numbers](super::random).
 //!
 //! Numbers are big-endian, and fields and values are those of an [export](super::dump). Steps that
 //! were rolled back are replayed too, because later ones can observe them in `last_insert_rowid()`.
@@ -50,6 +52,7 @@ const HAS_TIME: u8 = 1;
 const HAS_SEED: u8 = 2;
 const IS_MIGRATION: u8 = 4;
 const HAS_KEY_TRIGGERS: u8 = 8;
+const HAS_FENCING_TOKEN: u8 = 16;
 
 // The bits of a result.
 const IS_SUCCESS: u8 = 1;
@@ -89,7 +92,7 @@ impl Format {
     const fn known_flags(self) -> u8 {
         match self {
             Self::V1 => HAS_TIME | HAS_SEED | IS_MIGRATION,
-            Self::V2 => Self::V1.known_flags() | HAS_KEY_TRIGGERS,
+            Self::V2 => Self::V1.known_flags() | HAS_KEY_TRIGGERS | HAS_FENCING_TOKEN,
         }
     }
 }
@@ -207,6 +210,11 @@ impl Encoder {
             recording[1] |= HAS_SEED;
             recording.extend(seed.to_be_bytes());
         }
+        // In format 1, only a call that is never replayed can have used it.
+        if let Some(token) = inputs.used_fencing_token().filter(|_| self.format >= Format::V2) {
+            recording[1] |= HAS_FENCING_TOKEN;
+            recording.extend(token.to_be_bytes());
+        }
         if kind == CallKind::Command && self.has_foreign_keys {
             recording[1] |= IS_MIGRATION;
             // The replay of a migration starts without enforcement.
@@ -252,11 +260,12 @@ fn decode_and_execute(writer: &Writer, mut input: &[u8]) -> io::Result<()> {
     }
     let time = if flags & HAS_TIME == 0 { 0 } else { u64::from_be_bytes(read_array(&mut input)?) };
     let seed = if flags & HAS_SEED == 0 { 0 } else { u128::from_be_bytes(read_array(&mut input)?) };
+    let fencing_token = (flags & HAS_FENCING_TOKEN != 0).then(|| read_array(&mut input));
+    let fencing_token = fencing_token.transpose()?.map(u64::from_be_bytes);
     let kind = if flags & IS_MIGRATION == 0 { CallKind::Command } else { CallKind::Migration };
     writer.needs_key_triggers.set(flags & HAS_KEY_TRIGGERS != 0);
-    writer
-        .start_call(kind, CallValues { format, time: GroupTime(time), seed })
-        .map_err(io_error)?;
+    let values = CallValues { format, time: GroupTime(time), seed, fencing_token };
+    writer.start_call(kind, values).map_err(io_error)?;
 
     let mut replay = Replay {
         writer,

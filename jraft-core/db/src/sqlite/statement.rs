@@ -7,6 +7,7 @@ use jraft_core::store::CallKind;
 use rusqlite::fallible_streaming_iterator::FallibleStreamingIterator;
 use rusqlite::{CachedStatement, Error, Params, Result, Row};
 
+use super::functions::{CallValues, check_has_no_fencing_token};
 use super::recorder::Recorder;
 use super::sql::{self, Directive};
 use super::transaction::Transaction;
@@ -63,6 +64,9 @@ impl<'a> Statement<'a> {
         }
         if changes_schema {
             rules::check_names(sql)?;
+        }
+        if CallValues::of(&call).fencing_token.is_none() {
+            check_has_no_fencing_token(sql)?;
         }
         transaction.check_read(transaction.writer().check_extensions(sql, &call))?;
         let parameters = parameters::query_for(&raw).map(|query| db.prepare_cached(&query));

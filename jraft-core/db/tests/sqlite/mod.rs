@@ -8,6 +8,7 @@ mod divergence;
 mod equality;
 mod exports;
 mod extensions;
+mod fencing_tokens;
 mod limits;
 mod migrations;
 mod parameters;

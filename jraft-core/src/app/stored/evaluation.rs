@@ -258,7 +258,9 @@ impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
         from: u32,
     ) -> io::Result<Result<Vec<u8>, String>> {
         let transaction = &self.transaction;
-        let run = || migrate(self.app, self.store, transaction, context, from);
+        let run = || {
+            migrate(self.app, self.store, transaction, context, from, /* is_replayed */ true)
+        };
         match self.timer.method("migrate", run, || A::Store::slowest_statement(transaction)) {
             // A retry would fill the disk again, and pause the commands that could free space.
             Err(error) if is_disk_full(&error) => {
@@ -293,6 +295,7 @@ fn command_call(context: &EvaluationContext, writes: &[u8]) -> Call {
         is_replayed: true,
         time: context.entry.time,
         seed: context.seed,
+        fencing_token: context.entry.id.fencing_token(),
         max_bytes: context.max_bytes.saturating_sub(reserved),
         timeout: Some(context.timeout),
     }
@@ -306,6 +309,7 @@ fn migrate<A: StoredApp>(
     transaction: &TransactionOf<A>,
     context: &EvaluationContext,
     from: u32,
+    is_replayed: bool,
 ) -> io::Result<Result<Vec<u8>, String>> {
     let mut writes = Vec::new();
     let last = context.entry.version;
@@ -314,9 +318,10 @@ fn migrate<A: StoredApp>(
             kind: CallKind::Migration,
             protocol_version: context.protocol_version,
             has_mixed_engines: context.has_mixed_engines,
-            is_replayed: true,
+            is_replayed,
             time: context.entry.time,
             seed: context.seed.wrapping_add(u128::from(version) << 64),
+            fencing_token: context.entry.id.fencing_token(),
             max_bytes: context.max_bytes.saturating_sub(writes.len() + RECORDING_OVERHEAD_BYTES),
             timeout: None,
         };
@@ -351,9 +356,16 @@ pub(super) fn convert<A: StoredApp>(
         timeout: Duration::MAX,
         are_timers_paused: false,
     };
-    migrate(app, store, transaction, &context, /* from */ 0)?.map_err(io::Error::other)?;
+    migrate(app, store, transaction, &context, /* from */ 0, /* is_replayed */ false)?
+        .map_err(io::Error::other)?;
 
-    let call = Call { protocol_version, time: entry.time, seed, ..Call::new(CallKind::Conversion) };
+    let call = Call {
+        protocol_version,
+        time: entry.time,
+        seed,
+        fencing_token: entry.id.fencing_token(),
+        ..Call::new(CallKind::Conversion)
+    };
     let run = || app.convert(transaction, snapshot, entry.version);
     match record::<A, _>(store, transaction, &call, "convert", run)? {
         Ok(_) => Ok(()),

@@ -343,7 +343,7 @@ pub struct Call {
     /// Whether some member may have another [engine](Store::engine) than this one. A store whose
     /// replay computes values should then record enough to notice a different result.
     pub has_mixed_engines: bool,
-    /// Whether the members replay the writes. They do not for `wake_at` and `convert`.
+    /// Whether the members replay the writes. They do not for `wake_at`, or in a conversion.
     pub is_replayed: bool,
     /// What the database reports as the current time, also in the replay.
     pub time: GroupTime,
@@ -351,6 +351,10 @@ pub struct Call {
     /// them as secrets, so make this the key of a cryptographically secure generator. The calls of
     /// one entry have related seeds, and that of `wake_at` is 0.
     pub seed: u128,
+    /// The [fencing token](jraft_spi::LogId::fencing_token) of the entry, for a store that offers
+    /// it to the application. It is that of the backup's last entry in a conversion, and 0 in
+    /// `wake_at`.
+    pub fencing_token: u64,
     /// The call fails if its encoded writes exceed this size. Stop recording there, so that it
     /// cannot exhaust the memory.
     pub max_bytes: usize,
@@ -369,6 +373,7 @@ impl Call {
             is_replayed: !matches!(kind, CallKind::Conversion),
             time: GroupTime(0),
             seed: 0,
+            fencing_token: 0,
             max_bytes: usize::MAX,
             timeout: None,
         }
