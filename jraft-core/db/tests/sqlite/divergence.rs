@@ -222,8 +222,8 @@ fn equal_result_is_no_divergence() {
 #[test]
 fn write_that_is_undone_is_no_divergence() {
     let writes = member(1, "").commit(&command(), |db| {
-        let sql = "INSERT INTO w VALUES('c', fee(100)), ('a', 0)";
-        Ok(db.execute_batch(sql).map(|()| panic!("{sql} must fail")).unwrap_or(()))
+        db.execute_batch("INSERT INTO w VALUES(fee(100), 0), ('a', 0)").unwrap_err();
+        Ok(())
     });
     try_replay(&member(2, ""), &writes.unwrap()).unwrap();
 }
@@ -281,9 +281,11 @@ fn error_that_only_this_member_gets_is_divergence() {
     let panics = member(1, schema).restart(with_function("fee", |_| panic!("a bug")));
     assert_diverges(&panics, &writes, "`INSERT INTO u VALUES(?)`");
 
-    let ignore_error = |db: &Transaction| Ok(drop(db.execute_batch(sql).unwrap_err()));
-    let writes = member(2, schema).commit(&command(), ignore_error).unwrap();
-    assert_diverges(&member(1, schema), &writes, "it violates no constraint");
+    let writes = member(2, schema).commit(&command(), |db| {
+        db.execute_batch(sql).unwrap_err();
+        Ok(())
+    });
+    assert_diverges(&member(1, schema), &writes.unwrap(), "it violates no constraint");
 }
 
 #[test]
