@@ -11,14 +11,13 @@ use chacha20::ChaCha20Rng;
 use chacha20::rand_core::{Rng as _, SeedableRng as _};
 use futures_util::FutureExt;
 use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, Rng, SpawnTarget, Spawner};
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 
 use super::pool::{Pool, application_thread};
 use crate::platform::{self, uptime};
 use crate::service::block_on::block_on;
-use crate::sync::panic_text;
+use crate::sync::{Mutex, panic_text};
 
 /// A thread that runs one event loop, and the loop's worker pool. Both stop when this is dropped.
 pub(in crate::service) struct LoopThread {
