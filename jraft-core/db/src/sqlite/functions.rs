@@ -1,4 +1,5 @@
-//! Replaces the SQL functions that read the clock or the operating system's random numbers.
+//! Replaces the SQL functions that read the clock or the operating system's random numbers, and
+//! adds the one that returns the fencing token.
 //!
 //! The replacements also serve column defaults and triggers. Their results are part of the format
 //! of recordings, because a replay computes them again.
@@ -6,6 +7,7 @@
 use std::sync::Arc;
 
 use jraft_core::GroupTime;
+use jraft_core::store::Call;
 use parking_lot::Mutex;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::{FromSql, Value, ValueRef};
@@ -14,7 +16,12 @@ use rusqlite::{Connection, Result, params_from_iter};
 use super::bindable::bindable;
 use super::errors::refused;
 use super::limits::ValueLimit;
+use super::random::{Consumer, Generator};
+use super::recording::Format;
 use super::sql::{self, is_any_of};
+
+/// The function that returns the fencing token of the log entry.
+const FENCING_TOKEN: &str = "jraft_fencing_token";
 
 const USE_COMMAND: &str = "put the value into the command";
 
@@ -40,16 +47,35 @@ const DATE_KEYWORDS: [(&str, &str); 3] =
 /// Converts a parameter in milliseconds into a time that behaves like `'now'`.
 const NOW: &str = "strftime('%Y-%m-%d %H:%M:%fZ', ? / 1000.0, 'unixepoch')";
 
-/// The time and the random numbers of the current call.
+/// What determines the results of the functions in one call, and in its replay.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CallValues {
+    pub(super) format: Format,
+    pub(super) time: GroupTime,
+    pub(super) seed: u128,
+    /// `None` if a member that replays the call may lack the function.
+    pub(super) fencing_token: Option<u64>,
+}
+
+impl CallValues {
+    pub(super) fn of(call: &Call) -> Self {
+        let format = Format::at(call.protocol_version);
+        let has_fencing_token = format >= Format::V2 || !call.is_replayed;
+        let fencing_token = has_fencing_token.then_some(call.fencing_token);
+        Self { format, time: call.time, seed: call.seed, fencing_token }
+    }
+}
+
+/// The values of the current call, and which of them its writes have used.
 #[derive(Debug, Default)]
 pub(super) struct Inputs {
-    time_ms: i64,
-    seed: u128,
+    values: CallValues,
     /// Reads are not replayed, so they must not affect what a write gets.
     is_writing: bool,
-    numbers_for_writes: u64,
-    numbers_for_reads: u64,
+    /// One for each [`Consumer`], from its first number on.
+    generators: [Option<Generator>; 2],
     has_written_time: bool,
+    has_written_fencing_token: bool,
     /// The date functions to which the last write has passed `'now'`.
     functions_with_now: DateFunctions,
     /// A connection that still has SQLite's own date functions.
@@ -119,12 +145,14 @@ impl Inputs {
         db.create_scalar_function("randomblob", 1, flags, move |call| {
             shared.lock().random_blob(call.get_raw(0), &limit)
         })?;
+        let shared = Arc::clone(&inputs);
+        db.create_scalar_function(FENCING_TOKEN, 0, flags, move |_| shared.lock().fencing_token())?;
         Ok(inputs)
     }
 
-    pub(super) fn start_call(&mut self, time: GroupTime, seed: u128) {
+    pub(super) fn start_call(&mut self, values: CallValues) {
         let builtins = self.builtins.take();
-        *self = Self { time_ms: time.0.cast_signed(), seed, builtins, ..Self::default() };
+        *self = Self { values, builtins, ..Self::default() };
     }
 
     pub(super) fn start_write(&mut self) {
@@ -142,25 +170,30 @@ impl Inputs {
 
     /// Returns the time, if a write of this call has used it.
     pub(super) fn used_time(&self) -> Option<GroupTime> {
-        self.has_written_time.then_some(GroupTime(self.time_ms.cast_unsigned()))
+        self.has_written_time.then_some(self.values.time)
     }
 
     /// Returns the seed, if a write of this call has used it.
     pub(super) fn used_seed(&self) -> Option<u128> {
-        (self.numbers_for_writes > 0).then_some(self.seed)
+        self.generators[Consumer::Writes as usize].is_some().then_some(self.values.seed)
     }
 
-    /// SplitMix64 from the low half of the seed, mixed again with the high half.
-    const fn next_random(&mut self) -> u64 {
-        let position = if self.is_writing {
-            self.numbers_for_writes += 1;
-            self.numbers_for_writes
-        } else {
-            self.numbers_for_reads += 1;
-            self.numbers_for_reads.wrapping_neg()
-        };
-        let state = (self.seed as u64).wrapping_add(position.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        mix(mix(state) ^ (self.seed >> 64) as u64)
+    /// Returns the fencing token, if a write of this call has used it.
+    pub(super) fn used_fencing_token(&self) -> Option<u64> {
+        self.values.fencing_token.filter(|_| self.has_written_fencing_token)
+    }
+
+    fn fencing_token(&mut self) -> Result<i64> {
+        let token = self.values.fencing_token.ok_or_else(fencing_token_error)?;
+        self.has_written_fencing_token |= self.is_writing;
+        Ok(token.cast_signed())
+    }
+
+    fn next_random(&mut self) -> u64 {
+        let consumer = if self.is_writing { Consumer::Writes } else { Consumer::Reads };
+        let CallValues { format, seed, .. } = self.values;
+        let generator = &mut self.generators[consumer as usize];
+        generator.get_or_insert_with(|| Generator::new(format, seed, consumer)).next_number()
     }
 
     fn random_blob(&mut self, len: ValueRef<'_>, limit: &ValueLimit) -> Result<Vec<u8>> {
@@ -181,7 +214,7 @@ impl Inputs {
 
     fn format_now(&mut self, function: &str) -> Result<Value> {
         self.has_written_time |= self.is_writing;
-        let time = ValueRef::Integer(self.time_ms);
+        let time = ValueRef::Integer(self.values.time.0.cast_signed());
         self.builtin(&format!("SELECT {function}({NOW})"), &[time])
     }
 
@@ -208,7 +241,7 @@ impl Inputs {
                 }
             } else if is_subsecond || is_any_of(word, &["now"]) {
                 has_now = true;
-                *argument = ValueRef::Integer(self.time_ms);
+                *argument = ValueRef::Integer(self.values.time.0.cast_signed());
                 expressions[position] = NOW;
                 if is_subsecond && name != "timediff" {
                     expressions.push("'subsec'");
@@ -232,6 +265,27 @@ impl Inputs {
         let arguments = arguments.iter().copied().map(bindable);
         statement.query_row(params_from_iter(arguments), |row| row.get(0))
     }
+}
+
+/// Lets `db` load a schema that calls [`FENCING_TOKEN`]. Only a writer can compute it.
+pub(super) fn declare_fencing_token(db: &Connection) -> Result<()> {
+    let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
+    db.create_scalar_function(FENCING_TOKEN, 0, flags, |_| -> Result<Value> {
+        Err(refused(&format!("{FENCING_TOKEN}() outside of a command or a migration")))
+    })
+}
+
+/// Fails if the write `statement` names [`FENCING_TOKEN`]. A member that lacks the function could
+/// not compile it, even if no row needs the value.
+pub(super) fn check_has_no_fencing_token(statement: &str) -> Result<()> {
+    if sql::has_name(statement, FENCING_TOKEN) { Err(fencing_token_error()) } else { Ok(()) }
+}
+
+fn fencing_token_error() -> rusqlite::Error {
+    refused(&format!(
+        "{FENCING_TOKEN}() before protocol version 3; upgrade all members first, or pass \
+         `context.id.fencing_token()` as a parameter"
+    ))
 }
 
 /// Fails if the text of a `definition` shows a call that a write may not make. `derived` are the
@@ -263,13 +317,6 @@ pub(super) fn check_calls(definition: &str, derived: DateFunctions) -> Result<()
 
 fn local_time_error(function: &str) -> rusqlite::Error {
     refused(&format!("{function}() in the local time zone, in a write; add a fixed offset"))
-}
-
-/// The finalizer of SplitMix64.
-pub(super) const fn mix(mut number: u64) -> u64 {
-    number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    number ^ (number >> 31)
 }
 
 /// Returns the word that a date function would read, or an empty string.

@@ -8,8 +8,18 @@
 //!
 //! In a [`Transaction`], `CURRENT_TIMESTAMP` and `'now'` are the
 //! [group time](jraft_core::ApplyContext::time) of the command. `random()` and `randomblob()` are
-//! seeded from its log entry. Both work in defaults and triggers too. The numbers are predictable,
-//! so generate a secret in Rust, and pass it as a parameter.
+//! seeded from its log entry. Both work in defaults and triggers too.
+//!
+//! As in plain SQLite, the numbers come from ChaCha20, so `randomblob(16)` can be a session token.
+//! Each call has its own random key of 128 bits, which the log stores. The numbers are predictable
+//! until the group has reached protocol version 3, and in the conversion of a backup from before.
+//!
+//! # Fencing tokens
+//!
+//! In a [`Transaction`], `jraft_fencing_token()` is the
+//! [fencing token](jraft_core::LogId::fencing_token) of the log entry, also in a default or a
+//! trigger. Unlike a row ID, it does not repeat after a restore, so use it in each ID that another
+//! system stores. All rows of one entry get the same token. It needs protocol version 3.
 //!
 //! # Statements that are refused
 //!
@@ -100,8 +110,20 @@
 //!   Nor may one replace a built-in collation, or be named in the schema before it exists.
 //! - Do not write the row IDs or page numbers of `sqlite_schema`, which a snapshot changes.
 //!
-//! A member halts, and names the statement, if a write changes other rows than on the leader. Only
-//! the periodic hash check detects other values in the same rows.
+//! # Replays that differ
+//!
+//! A member halts, and names the statement, if a write fails only there or changes other rows than
+//! on the leader. It also compares a digest of the stored values, wherever those can differ:
+//!
+//! - in a statement that can call one of the application's functions or collations, also through a
+//!   trigger, a view, a default, a generated column, a constraint or an index;
+//! - in every statement, while the members have different versions of SQLite.
+//!
+//! Such a statement reads its rows once more. In both cases, each write to a table `WITHOUT ROWID`
+//! also runs a small trigger, which reports its keys.
+//!
+//! Only the periodic hash check detects other words in a full-text index that stores no text, or
+//! that `REPLACE` has deleted other rows because a unique index compares differently.
 //!
 //! # Limits
 //!
@@ -180,6 +202,7 @@ mod connection;
 mod conversion;
 mod database;
 mod directory;
+mod divergence;
 mod dump;
 mod errors;
 mod extensions;
@@ -194,6 +217,7 @@ mod parameters;
 mod prepare;
 mod profile;
 mod query;
+mod random;
 mod recorder;
 mod recording;
 mod retained;
@@ -222,6 +246,7 @@ use self::connection::BUSY_TIMEOUT;
 use self::database::Database;
 pub(crate) use self::directory::DATABASE_FILE;
 use self::directory::{Directory, Replacement};
+use self::divergence::reserve_kind;
 use self::errors::{corruption, is_corruption, retry_if_transient};
 pub use self::files::{FileOptions, backup_to_file, file_to_backup};
 pub use self::query::Query;
@@ -381,7 +406,7 @@ impl Store for Sqlite {
     }
 
     fn begin(&self) -> io::Result<Transaction> {
-        self.database()?.begin_with_retained().map_err(retry_if_transient)
+        self.database()?.begin_with_retained().map_err(reserve_kind).map_err(retry_if_transient)
     }
 
     fn record(
@@ -410,11 +435,15 @@ impl Store for Sqlite {
     fn replay(&self, transaction: &Transaction, writes: &[u8]) -> io::Result<()> {
         let writer = transaction.writer();
         let Err(error) = writer.unless_bad_page(writer.replay(writes)) else { return Ok(()) };
-        Err(retry_if_transient(self.database()?.on_failed_replay(transaction, error)))
+        let error = self.database()?.on_failed_replay(transaction, error);
+        Err(retry_if_transient(reserve_kind(error)))
     }
 
     fn commit(&self, transaction: Transaction, header: &[u8]) -> io::Result<()> {
-        self.database()?.commit(transaction, header).map_err(retry_if_transient)
+        self.database()?
+            .commit(transaction, header)
+            .map_err(reserve_kind)
+            .map_err(retry_if_transient)
     }
 
     fn header(&self) -> io::Result<Option<Vec<u8>>> {

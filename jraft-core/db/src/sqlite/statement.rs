@@ -7,6 +7,7 @@ use jraft_core::store::CallKind;
 use rusqlite::fallible_streaming_iterator::FallibleStreamingIterator;
 use rusqlite::{CachedStatement, Error, Params, Result, Row};
 
+use super::functions::{CallValues, check_has_no_fencing_token};
 use super::recorder::Recorder;
 use super::sql::{self, Directive};
 use super::transaction::Transaction;
@@ -63,6 +64,9 @@ impl<'a> Statement<'a> {
         }
         if changes_schema {
             rules::check_names(sql)?;
+        }
+        if CallValues::of(&call).fencing_token.is_none() {
+            check_has_no_fencing_token(sql)?;
         }
         transaction.check_read(transaction.writer().check_extensions(sql, &call))?;
         let parameters = parameters::query_for(&raw).map(|query| db.prepare_cached(&query));
@@ -167,12 +171,12 @@ impl Write<'_> {
             Some(parameters) => Some(parameters.query(params)?),
             None => self.raw.query(params).map(|_| None)?,
         };
-        tx.with_recorder(|recorder, writer| {
+        let has_digest = tx.with_recorder(|recorder, writer| {
             recorder.start_write(writer, &self.sql, values, &mut self.raw)
         })?;
 
         let mut raw = self.raw.raw_query();
-        let result = tx.writer().run_write(&self.sql, &mut raw);
+        let result = tx.writer().run_write(&self.sql, &mut raw, has_digest);
         let mut rows = Rows { transaction: tx, raw: Some(raw), is_writing: true, is_ahead: true };
         rows.after_step(result)?;
         Ok(rows)

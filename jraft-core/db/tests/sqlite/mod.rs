@@ -4,12 +4,15 @@
 mod bindable;
 mod conversion;
 mod corruption;
+mod divergence;
 mod equality;
 mod exports;
 mod extensions;
+mod fencing_tokens;
 mod limits;
 mod migrations;
 mod parameters;
+mod random;
 mod reads;
 mod replay;
 mod sizes;

@@ -126,13 +126,15 @@ pub trait Store: Send + Sync + 'static {
     /// Fails on an I/O error, or if `writes` is malformed. The library then drops the transaction.
     ///
     /// Return [`io::ErrorKind::InvalidInput`] if `writes` has another effect than on the leader.
-    /// The member then halts, until the library has replaced its data with the leader's.
+    /// The member then halts, until the library has replaced its data with the leader's. No other
+    /// error may have that kind, which Rust also gives to `EINVAL`.
     fn replay(&self, transaction: &Self::Transaction, writes: &[u8]) -> io::Result<()>;
 
     /// Commits `transaction`, and atomically replaces the header.
     ///
     /// # Errors
-    /// Fails on an I/O error, or if the database rejects the transaction.
+    /// Fails on an I/O error. If the database rejects writes that the leader has accepted, as with
+    /// a deferred constraint, return [`io::ErrorKind::InvalidInput`] like [`replay`](Self::replay).
     fn commit(&self, transaction: Self::Transaction, header: &[u8]) -> io::Result<()>;
 
     /// Returns the header of the last commit, or `None` if the store is new or has been cleared.
@@ -341,10 +343,18 @@ pub struct Call {
     /// Whether some member may have another [engine](Store::engine) than this one. A store whose
     /// replay computes values should then record enough to notice a different result.
     pub has_mixed_engines: bool,
+    /// Whether the members replay the writes. They do not for `wake_at`, or in a conversion.
+    pub is_replayed: bool,
     /// What the database reports as the current time, also in the replay.
     pub time: GroupTime,
-    /// Seeds the random numbers that the database generates, also in the replay.
+    /// Seeds the random numbers that the database generates, also in the replay. Applications use
+    /// them as secrets, so make this the key of a cryptographically secure generator. The calls of
+    /// one entry have related seeds, and that of `wake_at` is 0.
     pub seed: u128,
+    /// The [fencing token](jraft_spi::LogId::fencing_token) of the entry, for a store that offers
+    /// it to the application. It is that of the backup's last entry in a conversion, and 0 in
+    /// `wake_at`.
+    pub fencing_token: u64,
     /// The call fails if its encoded writes exceed this size. Stop recording there, so that it
     /// cannot exhaust the memory.
     pub max_bytes: usize,
@@ -360,8 +370,10 @@ impl Call {
             kind,
             protocol_version: PROTOCOL_VERSION,
             has_mixed_engines: false,
+            is_replayed: !matches!(kind, CallKind::Conversion),
             time: GroupTime(0),
             seed: 0,
+            fencing_token: 0,
             max_bytes: usize::MAX,
             timeout: None,
         }
