@@ -17,6 +17,7 @@ mod group_time;
 mod halt;
 mod health;
 mod histories;
+mod initial_state;
 mod lifetimes;
 mod log_hash_check;
 mod many_groups_admin;

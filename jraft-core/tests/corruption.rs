@@ -33,6 +33,8 @@ impl Cluster {
         options.wal_segment_bytes = 8192;
         let mut cluster = Self::with_directories(options);
         (cluster.group, cluster.options.election_timeout_ms) = ("sum", 300);
+        // As after a kill, the members stop without a final snapshot.
+        cluster.options.shutdown_timeout_ms = 0;
         cluster.start(&[A, B, C]).await;
         cluster.make_leader(A).await;
         cluster.add(A, 10).await;

@@ -318,6 +318,7 @@ fn wiped_learner_skips_entry_that_halted_it() {
             start(host.builder_with_empty_storage("a:1", "a:1,b:1/learner"), WITH_FIX).await;
         // With the initial configuration "-", a node waits for a leader to contact it.
         let learner = start(host.builder_with_empty_storage("b:1", "-"), WITH_BUG).await;
+        assert_eq!(read_total(&learner).await, 0);
         leader.handle().propose(POISON).await.unwrap();
         wait_for_status(learner.node(), |status| status.halted.is_some()).await;
         learner.shutdown().await.unwrap();

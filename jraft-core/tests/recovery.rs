@@ -122,7 +122,10 @@ fn wiped_member_does_not_form_second_group_from_restored_snapshot() {
         lost_member.shutdown().await.unwrap();
 
         let backup = only_snapshot(&dir("old"));
-        let restored = start(&net, PEERS[1], PEERS[1], &dir("restored"), Some(&backup)).await;
+        // Without time for a final snapshot, the member keeps the restored one.
+        let restored = builder(&net, PEERS[1], PEERS[1], &dir("restored")).recover_from(&backup);
+        let restored = restored.configure(|options| options.shutdown_timeout_ms = 0);
+        let restored = restored.start_app(Counter::default()).await.unwrap();
         assert_eq!(restored.handle().propose(1).await.unwrap(), 43);
         restored.shutdown().await.unwrap();
         let file = std::fs::read(only_snapshot(&dir("restored")).join(TABLE_NAME)).unwrap();

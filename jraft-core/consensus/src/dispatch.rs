@@ -211,6 +211,7 @@ impl NodeState {
     /// On a leader, sends each peer what it needs next: a probe, as many entries as its window of
     /// requests in flight allows, or a snapshot.
     fn replicate(&mut self, applied: LogIndex, step: &mut Step) {
+        self.require_snapshots_for_new_members(step.now);
         let state_diverged_at = self.repairable_divergence_index();
         let can_save_snapshot = self.can_provide_snapshot(step.now);
         let snapshot_index = self.snapshot_to_send(applied, step);

@@ -14,8 +14,9 @@ impl RaftGroupBuilder {
     /// Starts a node that replicates `app`. The returned service provides an [`AppHandle`], which
     /// serves proposals and reads even if this node is not the leader.
     ///
-    /// `app` is the initial state. It must be identical on all members, so it must not contain
-    /// per-node settings.
+    /// `app` is the initial state of a new group, and must be identical on the members that found
+    /// it. The node stores it as a snapshot. A node that restarts, or joins an existing group,
+    /// loads the state of that group instead, and passes `app` to [`App::on_restored`].
     ///
     /// ```no_run
     /// # use jraft_core::{App, RaftGroupBuilder};

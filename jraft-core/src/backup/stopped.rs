@@ -164,7 +164,9 @@ impl StoppedDirectory {
         let meta = storage.load_meta()?.map(|bytes| RaftMeta::decode(&bytes)).transpose()?;
         let meta = meta.unwrap_or_default();
         let opened = self.engine.dir().snapshots(group, discarding_logger()).open()?;
-        let snapshot = opened.newest;
+        // An earlier start with `start_app` may have left its initial state.
+        let is_app = meta.start_method == Some(StartMethod::App);
+        let snapshot = opened.newest.filter(|files| is_app || files.table().last.id != LogId::NONE);
         let base = snapshot.as_ref().map(|files| files.table().last.clone()).unwrap_or_default();
         let last = last_entry(base, &recovered, opened.is_install_pending);
 

@@ -20,6 +20,7 @@ use jraft_consensus::snapshot::OpenedSnapshot;
 use jraft_consensus::snapshot::checkpoint::DatabaseState;
 use jraft_consensus::{NodeStatus, Rejection, Role};
 use jraft_spi::env::{BoxFuture, Env, SpawnTarget};
+use jraft_spi::message::StartMethod;
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::storage::{LogReader, RaftMeta, StorageError};
@@ -34,6 +35,7 @@ use super::metrics::node_metrics::FsmCall;
 use super::node_impl::{ExtractCommand, NodeImpl, NodeStorage};
 use super::snapshot::file_service::FileService;
 use super::startup::database::{OpenedMachine, open_machine};
+use super::startup::initial_state::InitialState;
 use super::startup::recovery::{Stored, recover_meta};
 use super::startup::start_method::check_start_method;
 use super::view::StatusWatch;
@@ -71,6 +73,8 @@ pub(crate) struct NodeParts {
     pub(crate) file_reader: Arc<ReadThread>,
     /// `None` disables snapshots, and with them log compaction.
     pub(crate) snapshots: Option<Box<dyn SnapshotStorage>>,
+    /// Whether those snapshots are lost when the node stops.
+    pub(crate) are_snapshots_volatile: bool,
     /// The database of the backup from which the node is restored, if any.
     pub(crate) restored_export: Option<OpenExport>,
     /// Serves snapshot files to followers.
@@ -97,6 +101,7 @@ impl NodeImpl {
             log: &log,
             opened: &opened,
             snapshots: snapshots.as_deref(),
+            are_snapshots_volatile: parts.are_snapshots_volatile,
         };
         let CheckedStorage { meta, snapshot, machine } = match check.run(parts.machine).await {
             Ok(checked) => checked,
@@ -235,7 +240,9 @@ impl NodeImpl {
             return;
         }
         *is_prepared = true;
-        self.save_final_checkpoint().await;
+        if self.with_state(|state| state.has_database()) {
+            self.save_before_shutdown().await;
+        }
 
         let status = self.view.status();
         let has_other_voters = status.conf.peers().len() > 1;
@@ -289,12 +296,30 @@ impl NodeImpl {
         let timeout = Duration::from_millis(self.options.shutdown_timeout_ms);
         let deadline = self.env.clock.now() + timeout;
         self.lifecycle.shutdown_deadline_nanos.store(deadline.as_nanos(), Ordering::Release);
+        // After the last command, so that a restart replays none.
+        self.save_final_snapshot(timeout).await;
         self.inbox.close();
         if !self.lifecycle.driver_started.swap(true, Ordering::SeqCst) {
             // The driver never started. Run it for one step, to complete any proposals that
             // are already queued.
             NodeDriver::start(self);
         }
+    }
+
+    /// Saves the state of an `App`, unless that is needless or would take longer than `limit`.
+    async fn save_final_snapshot(&self, limit: Duration) {
+        let applied = self.view.applied();
+        let now = self.env.clock.now();
+        if !self.lifecycle.is_being_destroyed.load(Ordering::SeqCst)
+            && self.with_state(|state| state.should_save_at_shutdown(applied, limit, now))
+        {
+            self.save_before_shutdown().await;
+        }
+    }
+
+    /// Skips the snapshot at shutdown, because the node's data is about to be deleted.
+    pub(crate) fn prepare_destruction(&self) {
+        self.lifecycle.is_being_destroyed.store(true, Ordering::SeqCst);
     }
 
     /// Stops the timers and workers, and then closes the log. Called after the last step of the
@@ -355,6 +380,7 @@ struct StorageCheck<'a> {
     log: &'a LogThread,
     opened: &'a OpenedGroup,
     snapshots: Option<&'a SnapshotThread>,
+    are_snapshots_volatile: bool,
 }
 
 /// The state with which a node starts, besides its log.
@@ -367,11 +393,15 @@ struct CheckedStorage {
 impl StorageCheck<'_> {
     /// Opens the snapshots and the state machine, and checks that they are consistent with the log.
     async fn run(self, machine: Box<dyn HostedMachine>) -> Result<CheckedStorage, StorageError> {
-        let Self { id, options, initial_conf, env, log, opened, snapshots } = self;
-        let mut snapshot = match snapshots {
-            Some(snapshots) => snapshots.open().await?.into(),
-            None => OpenedSnapshot::default(),
-        };
+        let Self { id, options, initial_conf, env, log, opened, snapshots, .. } = self;
+        let mut snapshot = OpenedSnapshot::default();
+        let mut initial_state = None;
+        if let Some(snapshots) = snapshots {
+            let found = snapshots.open().await?;
+            initial_state = found.newest.clone().filter(|_| snapshots.newest().is_none());
+            snapshot = found.into();
+        }
+        snapshot.is_volatile = self.are_snapshots_volatile;
         // Snapshots are always fsynced, but with `sync` off the log is not. A power loss can then
         // leave a log that ends before the snapshot's last entry. Treat this case as an interrupted
         // snapshot install, for which recovery keeps the log only if it contains the snapshot's
@@ -381,7 +411,7 @@ impl StorageCheck<'_> {
 
         let newest = snapshots.and_then(SnapshotThread::newest);
         check_start_method(id, &*machine, opened, newest.as_deref())?;
-        let machine = open_machine(env, id.group.clone(), machine, newest).await?;
+        let mut machine = open_machine(env, id.group.clone(), machine, newest).await?;
 
         let stored = Stored {
             meta: opened.meta.as_ref(),
@@ -391,6 +421,19 @@ impl StorageCheck<'_> {
         };
         let meta = recover_meta(id, env, log, opened, &stored).await?;
         snapshot.database = machine.check(id, options, &stored, &meta)?;
+
+        if let Some(snapshots) = snapshots
+            && machine.machine.start_method() == StartMethod::App
+            && !snapshot.is_volatile
+        {
+            let has_entries = opened.recovered.last > LogIndex::ZERO;
+            let term = meta.term;
+            let state =
+                InitialState { id, env, snapshots, stored: initial_state, has_entries, term };
+            let prepared = state.prepare(machine.machine).await?;
+            machine.machine = prepared.machine;
+            snapshot.lacks_initial_state = prepared.is_missing;
+        }
         Ok(CheckedStorage { meta, snapshot, machine })
     }
 }

@@ -136,6 +136,7 @@ pub(super) struct Lifecycle {
     /// Signals a forwarding group to complete its pending commands before a shutdown.
     pub(super) drain_subscriber: Mutex<Option<oneshot::Sender<oneshot::Sender<()>>>>,
     pub(super) is_stopping: AtomicBool,
+    pub(super) is_being_destroyed: AtomicBool,
     /// Monotonic time in nanoseconds after which no more entries are applied. 0 until shutdown.
     pub(super) shutdown_deadline_nanos: AtomicU64,
     /// The thread of the node's event loop. A blocking call to the node would deadlock there.

@@ -318,6 +318,7 @@ impl Member {
         let group = self.node.group();
         let error =
             |reason: &str| StorageError::Other(format!("cannot destroy group {group}: {reason}"));
+        node.prepare_destruction();
         self.stop().await.map_err(|status| error(status.message()))?;
         let engine = engine.ok_or_else(|| error("its runtime has been shut down"))?;
         // The log goes last, because only it lets a restarted process find the group.

@@ -136,6 +136,7 @@ impl StartPlan {
             reader: workers.read,
             file_reader: workers.file_read,
             snapshots: self.storages.snapshots,
+            are_snapshots_volatile: self.storages.are_snapshots_volatile,
             restored_export: self.storages.restored_export,
             files: Arc::clone(&self.runtime.inner().manager.files),
             machine,

@@ -24,14 +24,17 @@ use crate::state_machine::OpenExport;
 pub(super) struct Storages {
     pub(super) engine: Option<SharedLogEngine>,
     pub(super) snapshots: Option<Box<dyn SnapshotStorage>>,
+    /// Whether nobody else has `snapshots`, and they are in memory.
+    pub(super) are_snapshots_volatile: bool,
     pub(super) restored_export: Option<OpenExport>,
 }
 
 impl Storages {
     /// Fills unset storage with in-memory implementations.
     pub(super) fn or_in_memory(self) -> Self {
-        let Self { engine, snapshots, restored_export } = self;
+        let Self { engine, snapshots, restored_export, .. } = self;
         Self {
+            are_snapshots_volatile: snapshots.is_none(),
             restored_export,
             engine: engine.or_else(|| Some(SharedLogEngine::new(MemoryLogEngine::new()))),
             snapshots: snapshots.or_else(|| Some(Box::new(MemorySnapshotStorage::new()))),

@@ -21,7 +21,7 @@ use jraft_spi::{ConfigurationEntry, GroupId, LogIndex};
 use super::database::PendingSync;
 use super::entries::Entries;
 use super::error::ApplyError;
-use super::log_file::LogFile;
+use super::log_file::{LOG_FILE, LogFile};
 use super::machine::StateMachine;
 use super::position::Position;
 use super::snapshot::{SaveSnapshot, SnapshotReader};
@@ -98,7 +98,10 @@ pub(crate) trait HostedMachine: Send + 'static {
     /// the later entries in `log`.
     fn load_with_log(&mut self, snapshot: &SnapshotReader, log: LogFile) -> Result<(), ApplyError> {
         let state_index = log.state_index();
-        if state_index > LogIndex::ZERO {
+        // Only an `App` has files at index 0: those of its initial state.
+        let has_initial_state = snapshot.has_file(LIBRARY_STATE_FILE)
+            && snapshot.names().any(|name| ![LIBRARY_STATE_FILE, LOG_FILE].contains(&name));
+        if state_index > LogIndex::ZERO || has_initial_state {
             self.load_snapshot(snapshot)?;
         }
         log.for_each_entry(|index, entries| {

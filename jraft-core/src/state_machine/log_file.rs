@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Integers are big-endian. The *state index* is the last entry that the application's files
-//! include, or 0 if there are none. The entries up to it only update the library's state.
+//! include, or 0 if they are absent or have the initial state. The entries up to it only update the
+//! library's state.
 
 use std::io::{self, BufRead, Read};
 

@@ -121,7 +121,7 @@ impl FileSnapshotStorage {
 
     /// Creates the store of a group in the data directory `data_dir`. `locate` returns the store's
     /// directory once the group exists. That directory is created with the first snapshot, so that
-    /// a new group needs no file and no fsync.
+    /// a group without one needs no file and no fsync.
     pub(crate) fn in_data_dir(
         disk: Arc<dyn Disk>,
         data_dir: &Path,
@@ -240,7 +240,7 @@ impl SnapshotStorage for FileSnapshotStorage {
         let key = SnapshotKey::of(&table);
         let index = key.index;
         let newest = self.newest.index;
-        if key <= self.newest {
+        if key <= self.newest && newest > LogIndex::ZERO {
             return Err(StorageError::Other(format!(
                 "cannot publish a snapshot that ends at entry {index}: the newest ends at {newest}"
             )));
@@ -252,7 +252,7 @@ impl SnapshotStorage for FileSnapshotStorage {
         }
         let from = &self.draft_dir;
         let to = self.root.published_dir(key);
-        // The target exists if an earlier call failed after its rename.
+        // The target exists if an earlier call failed after its rename, or has an initial state.
         self.root.remove(&to)?;
         self.root.disk.rename(from, &to).context_or_disk_full("rename", from)?;
         self.root.sync()?;

@@ -97,6 +97,13 @@ pub(super) fn read_backup_table(
 ) -> Result<SnapshotTable, StorageError> {
     reject_nested_snapshots(&**disk, dir)?;
     let table = read_table(disk, dir).map_err(|error| error.in_backup(dir))?;
+    if table.last.id.index.0 == 0 {
+        return Err(StorageError::Other(format!(
+            "{} has only the initial state, and no write. Create a backup with \
+             `jraft-admin backup`",
+            dir.display()
+        )));
+    }
     if table.is_checkpoint() {
         return Err(StorageError::Other(format!(
             "{} is a checkpoint, which does not contain the state. Create a backup with \

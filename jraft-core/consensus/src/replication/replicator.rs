@@ -117,6 +117,9 @@ pub(crate) struct Replicator {
     /// If the peer lost its data, the index that a snapshot for it must include; otherwise zero.
     /// The peer then does not replay an entry on which its state machine may have halted.
     min_snapshot_index: LogIndex,
+    /// Whether the peer must get a snapshot instead of the first entry, because its initial state
+    /// may differ from that of the group.
+    pub(crate) needs_initial_state: bool,
     /// The peer gets the entries up to this index as a snapshot, because reading them failed.
     snapshot_upto: LogIndex,
     /// The checkpoint of the peer's lost database. The peer needs a later snapshot, but receives
@@ -164,6 +167,7 @@ impl Replicator {
             pending_incarnation: None,
             incarnation_first_version: version,
             min_snapshot_index: LogIndex::ZERO,
+            needs_initial_state: false,
             snapshot_upto: LogIndex::ZERO,
             lost_checkpoint: None,
             transfer: None,

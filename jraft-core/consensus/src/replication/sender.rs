@@ -230,7 +230,7 @@ impl Sender {
     }
 
     /// Returns the last index that must reach the peer in a snapshot rather than as a log entry, or
-    /// zero if there is none. This applies in three cases:
+    /// zero if there is none. This applies in four cases:
     ///
     /// - The members' state machines have diverged. Replaying the entries up to the divergence
     ///   could make the peer diverge again.
@@ -238,12 +238,10 @@ impl Sender {
     ///   state machine, and replaying that entry would halt it again. Data is usually lost for
     ///   other reasons, however, so a leader that cannot save a snapshot sends the log instead.
     /// - The leader could not read the entries from its disk.
+    /// - The peer would replay the log on its own initial state (`snapshot::initial_state`).
     fn last_unreplayable_index(&self, replicator: &Replicator) -> LogIndex {
-        if self.can_save_snapshot {
-            self.state_diverged_at.max(replicator.required_snapshot_index())
-        } else {
-            self.state_diverged_at
-        }
+        let index = self.state_diverged_at.max(LogIndex(replicator.needs_initial_state.into()));
+        if self.can_save_snapshot { index.max(replicator.required_snapshot_index()) } else { index }
     }
 }
 

@@ -52,6 +52,7 @@ impl NodeState {
 
         let uncovered = snapshots.last.index.next()..=applied;
         snapshots.is_corrupt
+            || snapshots.lacks_initial_state
             || (!self.has_database() && self.peer_awaits_snapshot(applied, step))
             || snapshots.corrupt_entry.is_some_and(|index| uncovered.contains(&index))
             // The node rejects entries, so it cannot wait for `snapshot_log_index_margin`.

@@ -10,6 +10,7 @@
 //! | `job.rs` | saving a snapshot, or installing one |
 //! | `send.rs` | the leader's side of an install |
 //! | `request.rs` | the callers that wait for a snapshot |
+//! | `initial_state.rs` | the snapshots that keep a new release of an `App` from changing the past |
 //! | `checkpoint.rs` | compaction and exports for a state that is in a database |
 //! | `stream.rs` | the install of a `StoredApp`, which needs no copy of the database |
 //! | `activity.rs` | stalled saves |
@@ -66,6 +67,7 @@
 pub mod activity;
 pub mod checkpoint;
 pub(crate) mod compaction;
+mod initial_state;
 pub mod job;
 pub(crate) mod request;
 pub mod send;
@@ -99,6 +101,10 @@ pub struct OpenedSnapshot {
     pub is_install_interrupted: bool,
     /// `Some` if the state is in a database.
     pub database: Option<OpenedDatabase>,
+    /// Whether the log of an `App` applies to a state that no snapshot has.
+    pub lacks_initial_state: bool,
+    /// Whether the snapshots are lost when the node stops.
+    pub is_volatile: bool,
 }
 
 impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
@@ -109,7 +115,7 @@ impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
             last: table.map(|table| table.last.clone()).unwrap_or_default(),
             bytes: table.map(SnapshotTable::bytes).unwrap_or_default(),
             is_install_interrupted: opened.is_install_pending,
-            database: None,
+            ..Self::default()
         }
     }
 }
@@ -123,6 +129,10 @@ pub(crate) struct Snapshots {
     pub(crate) bytes: u64,
     /// Whether that snapshot was found to be corrupt while it was sent to a peer.
     pub(crate) is_corrupt: bool,
+    /// See [`OpenedSnapshot::lacks_initial_state`].
+    lacks_initial_state: bool,
+    /// See [`OpenedSnapshot::is_volatile`].
+    is_volatile: bool,
     /// `false` if there is no snapshot storage, or the state machine does not support snapshots.
     pub(crate) supported: bool,
     /// `Some` if the state is in a database.
@@ -173,7 +183,7 @@ pub(crate) enum InterruptedInstall {
 pub enum SnapshotPurpose {
     /// The application or an operator has requested it.
     Backup,
-    /// The node is shutting down, and its state is in a database.
+    /// The node is shutting down.
     Shutdown,
 }
 
@@ -244,6 +254,8 @@ impl Snapshots {
             last: opened.last.id,
             bytes: opened.bytes,
             is_corrupt: false,
+            lacks_initial_state: opened.lacks_initial_state,
+            is_volatile: opened.is_volatile,
             supported: opened.supported,
             backup: None,
             job: None,
@@ -274,6 +286,7 @@ impl Snapshots {
         self.last = last;
         self.bytes = bytes;
         self.is_corrupt = false;
+        self.lacks_initial_state = false;
     }
 
     pub(crate) const fn is_idle(&self) -> bool {

@@ -28,7 +28,7 @@ impl NodeState {
         // `Ok(None)` means that a snapshot must be saved first.
         let result = match &purpose {
             SnapshotPurpose::Backup => self.keep_backup(applied, step),
-            SnapshotPurpose::Shutdown => self.final_checkpoint(applied),
+            SnapshotPurpose::Shutdown => self.final_snapshot(applied),
         };
         if let Some(result) = result.transpose() {
             step.push(Effect::RespondSnapshot { responder, result });
@@ -90,14 +90,16 @@ impl NodeState {
         self.release_expired_backup(step);
     }
 
-    /// Returns the latest checkpoint, unless a newer one can be saved at once. A shutdown does not
-    /// wait for another job.
-    fn final_checkpoint(&self, applied: LogIndex) -> Result<Option<LogId>, Reason> {
+    /// Returns the latest snapshot or checkpoint, unless a newer one can be saved. A checkpoint
+    /// only speeds up the next start, so it does not wait for another job.
+    fn final_snapshot(&self, applied: LogIndex) -> Result<Option<LogId>, Reason> {
         self.check_saves_allowed()?;
         let snapshots = &self.snapshots;
         let is_due = snapshots.checkpoints.as_ref().is_some_and(|state| state.is_due);
         let is_current = applied <= snapshots.last.index && !is_due;
-        let can_save = snapshots.is_idle() && snapshots.can_capture(applied);
+        let is_busy =
+            if self.has_database() { !snapshots.is_idle() } else { snapshots.is_installing() };
+        let can_save = !is_busy && snapshots.can_capture(applied);
         Ok((is_current || !can_save).then_some(snapshots.last))
     }
 

@@ -85,9 +85,9 @@ options! {
         /// no limit (milliseconds; not in SOFAJRaft).
         evaluation_timeout_ms: u64 = 2000, 1..=JAVA_INT_MAX;
         /// How long a node keeps applying accepted tasks (proposals) during shutdown. The remaining
-        /// tasks get an unknown outcome, and are applied after the next start if they commit. A
-        /// leader first transfers leadership, which may take up to 2 more seconds (milliseconds;
-        /// not in SOFAJRaft).
+        /// tasks get an unknown outcome, and are applied after the next start if they commit. An
+        /// `App` also saves a snapshot within this time. A leader first transfers leadership, which
+        /// may take up to 2 more seconds (milliseconds; not in SOFAJRaft).
         shutdown_timeout_ms: u64 = 5000, 0..=JAVA_INT_MAX;
         /// The timeout for RPCs that have no timeout option of their own (milliseconds;
         /// SOFAJRaft: 5000).

@@ -95,7 +95,10 @@ impl SnapshotTable {
             return Err(malformed("checksum mismatch"));
         }
         let last = table.meta.ok_or_else(|| malformed("missing snapshot meta"))?;
-        let last = read_snapshot_meta(&last)?;
+        // The initial state of an `App` includes no entry, and so has no configuration.
+        let initial = ConfigurationEntry::default();
+        let last =
+            if last == snapshot_meta(&initial) { initial } else { read_snapshot_meta(&last)? };
         let files: Vec<_> =
             table.files.into_iter().map(SnapshotFile::from_message).collect::<Result<_, _>>()?;
         check_names(files.iter().map(|file| file.name.as_str()))?;
@@ -114,9 +117,11 @@ impl SnapshotTable {
     }
 
     /// Returns whether this snapshot replaces `other` as the newest: it ends at a later index, or
-    /// it is a checkpoint and `other` is a full snapshot that ends at the same index.
+    /// it is a checkpoint and `other` is a full snapshot that ends at the same index. Any snapshot
+    /// replaces one that ends at index 0, which has the initial state of an `App`.
     pub fn supersedes(&self, other: &Self) -> bool {
-        (self.last.id.index, self.is_checkpoint()) > (other.last.id.index, other.is_checkpoint())
+        let key = |table: &Self| (table.last.id.index, table.is_checkpoint());
+        key(self) > key(other) || other.last.id.index.0 == 0
     }
 
     /// Returns the total size in bytes of the files whose size is known.

@@ -343,10 +343,10 @@ fn change_fails_until_new_voter_can_apply_log() {
         let host = Host::new();
         let a = host.builder("a:1", "a:1").start_app(NewAccount::default()).await.unwrap();
         a.handle().propose(DEPOSIT_WITH_POINTS).await.unwrap();
-        // `Counter` cannot decode the command.
+        // `Counter` cannot decode the state.
         let b = host.builder("b:1", "").start_app(Counter::default()).await.unwrap();
         let error = a.node().change_peers(vec![peer("b:1")]).await.unwrap_err().to_string();
-        assert!(error.contains("cannot decode the command"), "{error}");
+        assert!(error.contains("cannot load the snapshot"), "{error}");
 
         b.shutdown().await.unwrap();
         let b = host.builder("b:1", "").start_app(NewAccount::default()).await.unwrap();

@@ -52,15 +52,12 @@ impl NodeImpl {
         receiver.await.unwrap_or_else(shutdown_error)
     }
 
-    /// Speeds up the next start of a node with a database. Does nothing if the FSM worker is
-    /// blocked in a long call.
-    pub(crate) async fn save_final_checkpoint(&self) {
+    /// Saves a snapshot or a checkpoint, and waits for up to `shutdown_timeout_ms`. Does nothing if
+    /// the FSM worker is blocked in a long call.
+    pub(crate) async fn save_before_shutdown(&self) {
         let is_blocked =
             self.current_fsm_call().is_some_and(|(_, elapsed)| elapsed >= LONG_CALL_THRESHOLD);
-        if !self.view.role().is_active()
-            || is_blocked
-            || !self.with_state(|state| state.has_database())
-        {
+        if !self.view.role().is_active() || is_blocked {
             return;
         }
 
@@ -68,7 +65,7 @@ impl NodeImpl {
         let result = self.env.timeout(timeout, self.snapshot(SnapshotPurpose::Shutdown)).await;
         let result = result.unwrap_or_else(|| Err(Status::new(RaftError::ETIMEDOUT, "timed out")));
         if let Err(reason) = result {
-            slog::warn!(self.env.log, "failed to save a checkpoint before shutdown";
+            slog::warn!(self.env.log, "failed to save the state before shutdown";
                 "reason" => %reason);
         }
     }

@@ -25,7 +25,7 @@ use jraft_spi::snapshot::{
     SnapshotUri, sha256,
 };
 use jraft_spi::storage::StorageError;
-use jraft_spi::{ConfigurationEntry, GroupId, RaftError, Status, sim_point};
+use jraft_spi::{ConfigurationEntry, GroupId, LogIndex, RaftError, Status, sim_point};
 use tokio::sync::oneshot;
 
 use self::activity::Saves;
@@ -42,6 +42,8 @@ use crate::sync::{Mutex, Notify};
 /// A command for the snapshot worker.
 pub(crate) enum SnapshotCommand {
     Open(oneshot::Sender<Result<OpenedSnapshot, StorageError>>),
+    /// Writes and publishes the initial state of an `App`, before the node exists.
+    SaveInitialState(SaveSnapshot, oneshot::Sender<Result<(), Status>>),
     /// Sets the node inbox to which the worker reports results, and the fetcher with which it
     /// downloads snapshots.
     Attach(Arc<Inbox>, Fetcher),
@@ -137,6 +139,14 @@ impl SnapshotThread {
         receiver.await.unwrap_or_else(|_| Err(stopped_error()))
     }
 
+    /// Stores the initial state of an `App` as a snapshot that ends at index 0.
+    pub(crate) async fn save_initial_state(&self, save: SaveSnapshot) -> Result<(), String> {
+        let (sender, receiver) = oneshot::channel();
+        self.thread.push(SnapshotCommand::SaveInitialState(save, sender));
+        let result = receiver.await.map_err(|_| "the snapshot worker has stopped")?;
+        result.map_err(|status| status.message().to_owned())
+    }
+
     pub(crate) async fn backup(&self) -> Option<Arc<dyn SnapshotFiles>> {
         let (sender, receiver) = oneshot::channel();
         self.thread.push(SnapshotCommand::GetBackup(sender));
@@ -170,7 +180,8 @@ impl SnapshotThread {
         let _replaced = self.newest.lock().replace(files);
     }
 
-    /// Returns the latest snapshot or checkpoint. It stays on disk while the caller holds it.
+    /// Returns the latest snapshot or checkpoint, unless it has only the initial state. It stays on
+    /// disk while the caller holds it.
     pub(crate) fn newest(&self) -> Option<Arc<dyn SnapshotFiles>> {
         self.newest.lock().clone()
     }
@@ -353,6 +364,9 @@ impl Worker for SnapshotWorker {
             SnapshotCommand::SaveRecords(render) => self.save_records(render),
             // Skip the remaining work during shutdown.
             _ if self.handle.is_closed() => {}
+            SnapshotCommand::SaveInitialState(save, reply) => {
+                drop(reply.send(self.save_initial_state(save)));
+            }
             SnapshotCommand::Save(job_id, last, save) => {
                 let draft = self.save(last, save);
                 self.store_draft(job_id, draft);
@@ -412,10 +426,18 @@ impl SnapshotWorker {
 
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError> {
         let opened = self.storage.open()?;
-        if let Some(files) = &opened.newest {
+        if let Some(files) = &opened.newest
+            && files.table().last.id.index > LogIndex::ZERO
+        {
             self.handle.set_newest(Arc::clone(files));
         }
         Ok(opened)
+    }
+
+    fn save_initial_state(&mut self, save: SaveSnapshot) -> Result<(), Status> {
+        let draft = self.save(ConfigurationEntry::default(), save)?;
+        let result = self.storage.publish(draft.files, /* is_from_leader */ false);
+        result.map(drop).map_err(|error| storage_error_status(&error))
     }
 
     fn notify(&self, job_id: JobId, event: SnapshotEvent) {

@@ -70,6 +70,7 @@ impl Fixture {
             file_reader: Arc::clone(&read_thread),
             machine: PlainHost::boxed(Machine { shutdowns: shutdowns.clone() }),
             snapshots: None,
+            are_snapshots_volatile: false,
             files: Arc::default(),
         };
         let node = Node::new(block_on(NodeImpl::open(parts)).unwrap());
