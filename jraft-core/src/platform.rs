@@ -28,6 +28,15 @@ pub(crate) fn uptime() -> Duration {
     }
 }
 
+/// Returns a text that two processes share only if their [`uptime`] has the same origin, or `None`
+/// if the system has none. Only Linux has these files.
+pub(crate) fn boot_identity() -> Option<String> {
+    let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    // A time namespace shifts the uptime. A kernel without time namespaces lacks the file.
+    let offsets = std::fs::read_to_string("/proc/self/timens_offsets").unwrap_or_default();
+    Some(boot_id + &offsets)
+}
+
 /// Returns a monotonic time that advances with the kernel's tick, every 1 to 10 ms. Reading it
 /// needs no access to a hardware counter.
 pub(crate) fn coarse_time() -> Duration {

@@ -1,10 +1,10 @@
 //! The group time with wrong wall clocks, stopped members and restarts, as a lock service sees it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-use jraft_core::env::{BoxFuture, Clock, MonoTime};
+use jraft_core::env::{Boot, BoxFuture, Clock, MonoTime};
 use jraft_core::{App, AppHandle, ApplyContext, GroupTime, RaftGroupBuilder};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -54,8 +54,9 @@ impl App for Lock {
     }
 }
 
-/// A clock whose wall-clock time is wrong by an adjustable number of milliseconds.
-struct SkewedClock(Arc<dyn Clock>, AtomicI64);
+/// A clock whose wall-clock time is wrong by an adjustable number of milliseconds. The last field
+/// counts the reboots of its machine.
+struct SkewedClock(Arc<dyn Clock>, AtomicI64, AtomicU64);
 
 impl Clock for SkewedClock {
     fn now(&self) -> MonoTime {
@@ -70,6 +71,10 @@ impl Clock for SkewedClock {
 
     fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()> {
         self.0.sleep_until(at)
+    }
+
+    fn boot(&self) -> Option<Boot> {
+        Some(Boot { id: self.2.load(Ordering::Relaxed), uptime_at_origin: Duration::from_secs(7) })
     }
 }
 
@@ -94,7 +99,7 @@ impl Group {
         group.conf = conf.to_owned();
         for i in conf.indexes() {
             let mut env = runtime().env();
-            let clock = Arc::new(SkewedClock(env.clock, AtomicI64::new(0)));
+            let clock = Arc::new(SkewedClock(env.clock, AtomicI64::new(0), AtomicU64::new(0)));
             env.clock = Arc::clone(&clock) as Arc<dyn Clock>;
             let mut options = runtime_options();
             options.max_frame_bytes = MAX_FRAME_BYTES;
@@ -120,6 +125,10 @@ impl Group {
 
     fn clock(&self, i: usize) -> &SkewedClock {
         self.machine(i).0.as_ref().unwrap()
+    }
+
+    fn reboot(&self, i: usize) {
+        self.clock(i).2.fetch_add(1, Ordering::Relaxed);
     }
 
     fn is_ready(&self, i: usize) -> bool {
@@ -322,6 +331,76 @@ fn single_voter_and_learner_ignore_clock_jumps() {
 }
 
 #[test]
+fn lock_outlasts_restarts_of_single_voter_with_wrong_clock() {
+    for conf in ["a:1", "a:1,b:1/learner"] {
+        for skew_ms in [YEAR_MS, -YEAR_MS] {
+            in_virtual_time(async {
+                let mut group = Group::with_members(conf).await;
+                let acquired_at = Instant::now();
+                assert!(group.acquire(0, 30_000).await);
+                group.set_skews(&[skew_ms; 2]);
+                for _ in 0..2 {
+                    group.stop_all().await;
+                    sleep_ms(3000).await;
+                    group.start_all().await;
+                    assert!(!group.acquire(0, 1).await, "the lock was granted twice");
+                }
+                group.assert_expires(0, acquired_at, 30_000).await;
+            });
+        }
+    }
+}
+
+#[test]
+fn restart_of_single_voter_keeps_correction_and_never_gains_time() {
+    for skew_ms in [HOUR_MS, -HOUR_MS] {
+        in_virtual_time(async {
+            let mut group = Group::with_members("a:1").await;
+            group.set_skews(&[skew_ms]);
+            sleep_ms(110_000).await;
+            let before_ms = group.error_ms(0).await;
+            assert!(before_ms.abs() > 500, "the time was corrected by {before_ms} ms");
+            group.stop_all().await;
+            group.start_all().await;
+            let jump_ms = group.error_ms(0).await - before_ms;
+            assert!((-110..=10).contains(&jump_ms), "jumped by {jump_ms} ms");
+        });
+    }
+}
+
+#[test]
+fn single_voter_takes_wall_clock_after_reboot_and_then_keeps_that_time() {
+    in_virtual_time(async {
+        let mut group = Group::with_members("a:1").await;
+        group.stop_all().await;
+        group.reboot(0);
+        for skew_ms in [HOUR_MS, YEAR_MS] {
+            group.set_skews(&[skew_ms]);
+            group.start_all().await;
+            let error_ms = group.error_ms(0).await;
+            assert!((error_ms - HOUR_MS).abs() <= 10, "the time is ahead by {error_ms} ms");
+            group.stop_all().await;
+        }
+    });
+}
+
+#[test]
+fn last_voter_of_shrunk_group_keeps_time_across_restart() {
+    in_virtual_time(async {
+        let mut group = Group::start_three().await;
+        let leader = group.leader().await;
+        let node = group.node(leader).clone();
+        node.change_peers(vec![node.id().clone()]).await.unwrap();
+        sleep_ms(1000).await;
+        group.stop_all().await;
+        group.set_skews(&[YEAR_MS; 3]);
+        group.start(leader).await;
+        let error_ms = group.error_ms(leader).await;
+        assert!(error_ms.abs() <= 50, "the time is ahead by {error_ms} ms");
+    });
+}
+
+#[test]
 fn estimate_advances_without_commands_and_is_absent_until_a_leader_sends_it() {
     in_virtual_time(async {
         let mut group = Group::start_three().await;
@@ -374,6 +453,7 @@ fn group_time_far_ahead_does_not_expire_ids_of_clients() {
     in_virtual_time(async {
         let mut group = Group::with_members("a:1").await;
         group.stop_all().await;
+        group.reboot(0);
         group.set_skews(&[DAY_MS]);
         group.start_all().await;
         group.set_skews(&[0]);

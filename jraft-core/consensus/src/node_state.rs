@@ -117,7 +117,7 @@ impl NodeState {
             persist,
             membership: MembershipState::new(initial_conf, &meta),
             data,
-            shared: SharedState::default(),
+            shared: SharedState::new(&meta),
             read: ReadState::new(meta.longest_lease_ms, now),
             snapshots: Snapshots::new(snapshot, retention, interrupted_install, now),
             health: HealthState::default(),

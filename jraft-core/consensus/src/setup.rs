@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_spi::env::Boot;
 use jraft_spi::message::StartMethod;
 use jraft_spi::{NodeId, NodeOptions, PeerId};
 
@@ -33,6 +34,8 @@ pub struct Setup {
     pub is_bootstrap_requested: bool,
     /// A hash of the group's name. Breaks ties that would otherwise favor one peer in all groups.
     pub group_hash: u64,
+    /// The current boot of the machine, if the clock knows it.
+    pub boot: Option<Boot>,
     /// Maximum total size of the entries in one request, so that it fits into a frame.
     pub max_entry_bytes_per_request: usize,
 }
@@ -55,6 +58,7 @@ impl Setup {
             seeds: None,
             is_bootstrap_requested: false,
             group_hash: 0,
+            boot: None,
             id,
             options,
         }

@@ -63,6 +63,15 @@ impl Sub<Duration> for MonoTime {
     }
 }
 
+/// Relates a [`Clock`] to the uptime of its machine, which continues when a process restarts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Boot {
+    /// Identifies the boot. Two processes have the same ID only if their uptimes are comparable.
+    pub id: u64,
+    /// The uptime at [`MonoTime::ZERO`].
+    pub uptime_at_origin: Duration,
+}
+
 /// A source of monotonic time, wall-clock time and timers.
 pub trait Clock: Send + Sync + 'static {
     /// Returns the current monotonic time.
@@ -91,6 +100,11 @@ pub trait Clock: Send + Sync + 'static {
     /// implementation returns zero.
     fn suspended(&self) -> Duration {
         Duration::ZERO
+    }
+    /// Returns the current boot of the machine, with which a single voter continues the group time
+    /// after a restart. With the default, `None`, it takes that time from the wall clock.
+    fn boot(&self) -> Option<Boot> {
+        None
     }
     /// Blocks the calling worker thread, to throttle background disk I/O. Never called on the event
     /// loop. The default implementation, which suits simulated clocks, does nothing.

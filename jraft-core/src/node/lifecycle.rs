@@ -137,6 +137,7 @@ impl NodeImpl {
             seeds: parts.seeds,
             is_bootstrap_requested: parts.is_bootstrap_requested,
             group_hash: stable_hash(id.group.as_str()),
+            boot: env.clock.boot(),
             ..Setup::new(id, Arc::clone(&options))
         };
         let state = NodeState::new(setup, state, env.clock.now());

@@ -8,6 +8,7 @@ use std::time::Duration;
 use jraft_spi::Term;
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::TimeEstimate;
+use jraft_spi::storage::TimeAtBoot;
 
 /// The rate at which the leader corrects the group time, in parts per thousand.
 const SLEW_RATE: i64 = 5;
@@ -39,6 +40,8 @@ pub(crate) struct GroupTimeState {
     /// On a leader, the highest time in the entries of earlier terms. `None` until the state
     /// machine has applied them.
     pub(crate) log_time: Option<u64>,
+    /// What a single voter has persisted. See `group_boot.rs`.
+    pub(crate) at_boot: Option<TimeAtBoot>,
 }
 
 /// The group time, as one member tracks it.

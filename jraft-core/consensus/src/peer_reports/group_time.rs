@@ -15,7 +15,8 @@
 //! the last entry. This happens at bootstrap, and after a quorum has restarted at once. The leader
 //! then takes the time that a quorum of wall clocks has reached, or the time in the log if that is
 //! higher. A rolling restart that waits for readiness never causes an initialization, because a
-//! member is not ready until it has an estimate.
+//! member is not ready until it has an estimate. A single voter keeps its own estimate across a
+//! restart, as `group_boot.rs` describes.
 //!
 //! **Correction.** While a quorum of wall clocks is ahead of the group time, the group time
 //! advances 0.5% faster. While a quorum is behind, it advances 0.5% slower.
@@ -100,6 +101,7 @@ impl NodeState {
             None => clock = self.initial_clock(&wall_clocks, now),
         }
         self.set_leader_clock(clock);
+        self.persist_time_at_boot();
     }
 
     /// Returns the clock for a leader whose voters had no estimate, or `None` if it must wait.
@@ -109,7 +111,7 @@ impl NodeState {
         // Wait briefly for the remaining voters. One of them may have an estimate, and without
         // their reports a single wall clock that is behind could decide the result.
         let has_waited = now.since(state.elected_at) >= self.timing().election_timeout / 2;
-        let mut clock = match self.clock_from_estimates(now) {
+        let mut clock = match self.clock_from_estimates(now).or_else(|| self.clock_from_boot(now)) {
             Some(clock) => clock,
             None if wall_clocks.is_complete() || has_waited => {
                 let offset = wall_clocks.reached_by_quorum().unwrap_or(state.wall_offset);

@@ -12,6 +12,7 @@
 //! The leader also uses the reports to decide on a [handover](crate::handover), and to
 //! choose its successor.
 
+mod group_boot;
 pub mod group_clock;
 pub(crate) mod group_time;
 pub mod versions;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{Fitness, MemberReport, SupportedVersions, TimeEstimate};
+use jraft_spi::storage::RaftMeta;
 use jraft_spi::{LogIndex, PeerId, PeerMap};
 
 use self::group_clock::{GroupClock, GroupTimeState, wall_clock_offset};
@@ -35,6 +37,13 @@ pub(super) struct SharedState {
     pub(super) common_version: Arc<CommonVersion>,
     /// This node's estimate of the group time.
     pub(super) time: GroupTimeState,
+}
+
+impl SharedState {
+    pub(super) fn new(meta: &RaftMeta) -> Self {
+        let time = GroupTimeState { at_boot: meta.time_at_boot, ..GroupTimeState::default() };
+        Self { time, ..Self::default() }
+    }
 }
 
 /// The latest report of each member. A member without one is assumed to support only the minimum

@@ -65,6 +65,7 @@ impl NodeState {
         // Once the log is reset, it starts after the snapshot, so a lost snapshot leaves a gap.
         meta.min_last_index = self.persist.pending_log_reset.map_or(LogIndex::ZERO, LogIndex::prev);
         meta.start_method = Some(self.setup.start_method);
+        meta.time_at_boot = self.shared.time.at_boot;
         meta.divergence = self.data.divergence.clone();
         meta
     }

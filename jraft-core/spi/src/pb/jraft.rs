@@ -186,6 +186,10 @@ pub struct StablePbMeta {
     pub start_method: ::core::option::Option<u64>,
     #[prost(string, optional, tag = "113")]
     pub confirmed_as: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "120")]
+    pub boot_id: ::core::option::Option<u64>,
+    #[prost(sint64, optional, tag = "121")]
+    pub time_at_boot_us: ::core::option::Option<i64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocalFileMeta {

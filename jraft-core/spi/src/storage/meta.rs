@@ -68,6 +68,19 @@ pub struct RaftMeta {
     /// has seeds. It keeps a removed member from joining again.
     #[doc(hidden)]
     pub confirmed_as: Option<PeerId>,
+    /// The group time at which the machine of a single voter booted.
+    #[doc(hidden)]
+    pub time_at_boot: Option<TimeAtBoot>,
+}
+
+/// The group time at which a machine booted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct TimeAtBoot {
+    /// See [`Boot::id`](crate::env::Boot::id).
+    pub boot_id: u64,
+    /// The group time minus the uptime, in microseconds.
+    pub micros: i64,
 }
 
 /// Records that a leader sent an entry that conflicts with an entry committed on this node.
@@ -123,6 +136,8 @@ impl RaftMeta {
             diverged_index: self.divergence.as_ref().map(|divergence| divergence.index.0),
             start_method: self.start_method.map(|method| method as u64),
             confirmed_as: self.confirmed_as.as_ref().map(PeerId::to_string),
+            boot_id: self.time_at_boot.map(|time| time.boot_id),
+            time_at_boot_us: self.time_at_boot.map(|time| time.micros),
             checksum: None,
         };
         let mut bytes = message.encode_to_vec();
@@ -168,6 +183,9 @@ impl RaftMeta {
         if let Some(address) = message.confirmed_as {
             meta.confirmed_as = Some(parse_field("confirmed address", &address)?);
         }
+        if let Some((boot_id, micros)) = message.boot_id.zip(message.time_at_boot_us) {
+            meta.time_at_boot = Some(TimeAtBoot { boot_id, micros });
+        }
         if meta.term > Term::MAX {
             return Err(malformed(format!("term {term} exceeds the maximum term {}", Term::MAX)));
         }
@@ -212,6 +230,7 @@ mod tests {
             min_last_index: LogIndex(6),
             start_method: Some(StartMethod::App),
             confirmed_as: Some("d:1".parse().unwrap()),
+            time_at_boot: Some(TimeAtBoot { boot_id: 10, micros: -11 }),
             divergence: Some(LogDivergence { leader: "c:1".parse().unwrap(), index: LogIndex(8) }),
         }
     }
@@ -228,7 +247,7 @@ mod tests {
         let expected = b"\x08\x03\x12\x03\x61\x3a\x31\xa0\x06\x07\xa8\x06\x09\xb2\x06\x03\
             \x63\x3a\x31\xb8\x06\x08\xc8\x06\x05\xc8\x06\x04\xd2\x06\x03\x62\
             \x3a\x31\xd8\x06\x02\xe8\x06\x02\xf8\x06\x01\x80\x07\x06\
-            \x8a\x07\x03\x64\x3a\x31\xe5\x06\xce\x73\x11\xe6";
+            \x8a\x07\x03\x64\x3a\x31\xc0\x07\x0a\xc8\x07\x15\xe5\x06\x84\x4f\xcd\x10";
         assert_eq!(all_fields().encode(), expected);
     }
 

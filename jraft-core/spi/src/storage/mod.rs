@@ -17,7 +17,7 @@ use bytes::Bytes;
 use crate::conf::ConfigurationEntry;
 use crate::entity::{EntryType, GroupId, LogEntry, LogId, LogIndex, Term};
 
-pub use meta::{ForcedConfiguration, LogDivergence, RaftMeta};
+pub use meta::{ForcedConfiguration, LogDivergence, RaftMeta, TimeAtBoot};
 
 /// Recovery instructions for a member that lost entries or votes. Appended to error messages.
 pub const DATA_LOSS_REMEDY: &str = "move its data directory away, and start it with an empty one: the leader \

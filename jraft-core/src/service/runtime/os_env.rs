@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt;
-use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
+use jraft_spi::env::{Boot, BoxFuture, Clock, Env, MonoTime, Rng, SeededRng, SpawnTarget, Spawner};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 
@@ -46,7 +46,7 @@ impl LoopThread {
         let event_loop = handle.clone();
         let spawner = OsSpawner { handle, pool: Arc::clone(&pool), log: log.clone() };
         let env = Env::new(
-            Arc::new(OsClock { start: uptime(), event_loop }),
+            Arc::new(OsClock { start: uptime(), boot_id: boot_id(), event_loop }),
             Arc::new(SeededRng::new(entropy())),
             Arc::new(spawner),
             log,
@@ -76,12 +76,18 @@ fn entropy() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
+/// Hashes the identity of the boot. The hash is persisted, so it must not depend on the build.
+fn boot_id() -> Option<u64> {
+    Some(SeededRng::new(0).stream(&platform::boot_identity()?)())
+}
+
 fn time_since(start: Duration) -> MonoTime {
     MonoTime::from_nanos(uptime().saturating_sub(start).as_nanos() as u64)
 }
 
 struct OsClock {
     start: Duration,
+    boot_id: Option<u64>,
     /// The runtime that drives the timers.
     event_loop: Handle,
 }
@@ -120,6 +126,10 @@ impl Clock for OsClock {
 
     fn suspended(&self) -> Duration {
         platform::suspended_time()
+    }
+
+    fn boot(&self) -> Option<Boot> {
+        self.boot_id.map(|id| Boot { id, uptime_at_origin: self.start })
     }
 
     fn sleep_blocking(&self, time: Duration) {
@@ -162,5 +172,24 @@ async fn log_panic(task: impl Future<Output = ()>, name: &'static str, log: slog
     if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
         let text = panic_text(&*panic);
         slog::error!(log, "internal task panicked"; "task" => name, "panic" => text);
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clocks_with_different_origins_agree_on_boot_and_uptime() {
+        let log = slog::Logger::root(slog::Discard, slog::o!());
+        let first = LoopThread::start(0, &log).unwrap();
+        let second = LoopThread::start(1, &log).unwrap();
+        let boot = |thread: &LoopThread| thread.env.clock.boot().unwrap();
+        assert_eq!(boot(&first).id, boot(&second).id);
+        for thread in [&first, &second] {
+            let before = uptime();
+            let since_origin = thread.env.clock.now().since(MonoTime::ZERO);
+            assert!((before..=uptime()).contains(&(boot(thread).uptime_at_origin + since_origin)));
+        }
     }
 }
