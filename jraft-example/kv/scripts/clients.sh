@@ -35,6 +35,13 @@ cli() {
     redis-cli --no-auth-warning ${login[@]+"${login[@]}"} -p "$@" 2>&1
 }
 
+# scan PATTERN: lists the matching keys of all processes.
+scan() {
+    for port in $KV_PORTS; do
+        cli "$port" --scan --pattern "$1"
+    done
+}
+
 # expect DESCRIPTION PATTERN ACTUAL
 expect() {
     # shellcheck disable=SC2053 # The pattern is a glob.
@@ -49,12 +56,12 @@ check_cli() {
     expect "redis-cli -c" $'OK\nb' "$(cli "$first" -c <<<$'set a b\nget a')"
     expect "redis-cli -3 gets a map" '*"proto" => (integer) 3*' "$(cli "$first" -3 --no-raw hello)"
     expect "redis-cli -3 gets a null" "(nil)" "$(cli "$first" -3 --no-raw get missing)"
-    expect "redis-cli with keys in two slots" $'b\nhello' "$(cli "$first" mget a greeting)"
+    expect "redis-cli with keys in two slots" "CROSSSLOT*" "$(cli "$first" mget a greeting)"
     expect "redis-cli with a list command" "ERR unknown command*" "$(cli "$first" lpush list a)"
     expect "redis-cli --pipe" "*errors: 0, replies: 5000" \
         "$(seq 5000 | awk '{ printf "SET piped:%d %d\r\n", $1, $1 }' | cli "$first" --pipe)"
     expect "redis-cli --scan" "" \
-        "$(diff <(seq -f piped:%g 5000 | sort) <(cli "$second" --scan --pattern 'piped:*' | sort) | head)"
+        "$(diff <(seq -f piped:%g 5000 | sort) <(scan 'piped:*' | sort) | head)"
     [[ -n $KV_PASSWORD ]] || return 0
     expect "redis-cli without the password" "NOAUTH*" "$(redis-cli -p "$first" get a 2>&1)"
     expect "redis-cli with a wrong password" "*WRONGPASS*" "$(redis-cli -p "$first" -a x get a 2>&1)"
@@ -69,7 +76,7 @@ check_benchmark() {
     [[ $output != *WARN* && $output != *ERR* ]] || fail "$name: $output"
     expect "$name runs all tests" "test PING_INLINE PING_MBULK SET GET INCR MSET (10 keys)" \
         "$(sed -n 's/^"\([^"]*\)".*/\1/p' <<<"$output" | paste -s -d ' ' -)"
-    expect "$name increments once per request" $requests "$(cli "$second" --scan --pattern 'counter:*' |
+    expect "$name increments once per request" $requests "$(scan 'counter:*' |
         sed 's/.*/get "&"/' | cli "$second" | awk '{ sum += $1 } END { print sum }')"
 }
 

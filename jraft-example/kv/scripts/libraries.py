@@ -107,8 +107,11 @@ def check(cluster, name, command):
         if leader(cluster) != index:
             raise Failure("the leader of shard 0 changed before the kill")
         cluster.kill(index)
-        # This command needs all shards, so the rounds continue throughout the elections.
-        cluster.wait_until("all shards have a leader", lambda: call(ports[0], "DBSIZE") >= 0)
+        # These keys are in all shards, so the rounds continue throughout the elections.
+        cluster.wait_until(
+            "all shards have a leader",
+            lambda: all(call(ports[0], "EXISTS", f"probe:{n}") == 0 for n in range(64)),
+        )
         wait_for_rounds(cluster, program, output, "after the kill")
         stop.touch()
         cluster.wait_until("the program exits", lambda: program.poll() is not None)

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs seven files of the test suite of Redis 7.0.15 against three processes with 8 shards.
+# Runs seven files of the test suite of Redis 7.0.15 against three processes with one shard.
+# The suite expects the process to which it connects to list all keys.
 #
 # Usage: redis-suite.sh
 #
@@ -53,7 +54,7 @@ need tclsh8.6 "run \`apt-get install tcl8.6\`"
 source=${REDIS_SOURCE:-$work/redis-7.0.15}
 [[ -n ${REDIS_SOURCE:-} || -d $source ]] || download
 [[ -x $source/runtest ]] || fail "$source does not contain the source of Redis"
-[[ -n ${KV_PORTS:-} ]] || JRAFT_KV_SHARDS=${JRAFT_KV_SHARDS:-8} exec "$scripts/cluster.py" "$0"
+[[ -n ${KV_PORTS:-} ]] || JRAFT_KV_SHARDS=1 exec "$scripts/cluster.py" "$0"
 
 read -r port _ <<<"$KV_PORTS"
 log=$work/redis-suite.log skipfile=$work/redis-suite.skip suite=$work/redis-suite

@@ -65,21 +65,6 @@ class Commands:
         expected = [reply for it in range(1, 301) for reply in [True, it, b"%d" % it]]
         self.assertEqual(pipeline.execute(), expected)
 
-    def test_scan_iter_returns_matching_keys(self):
-        keys = [b"key:%d" % number for number in range(300)]
-        pipeline = self.client.pipeline(transaction=False)
-        for key in [*keys, b"other"]:
-            pipeline.set(key, 1)
-        pipeline.execute()
-        # A cluster client scans each process, and each process returns the keys of all shards.
-        copies = len(PORTS) if self.kind is redis.RedisCluster else 1
-        self.assertEqual(sorted(self.client.scan_iter("key:*", count=50)), sorted(keys * copies))
-
-    def test_dbsize_counts_each_key_once(self):
-        for number in range(20):
-            self.client.set(number, 1)
-        self.assertEqual(self.client.dbsize(), 20)
-
     def test_lock_class_releases_by_script(self):
         lock = self.client.lock("lock", timeout=100)
         self.assertTrue(lock.acquire(blocking=False))
@@ -97,6 +82,12 @@ class Commands:
 class Plain2(Commands, unittest.TestCase):
     kind, protocol = redis.Redis, 2
 
+    def test_scan_iter_finds_the_keys_of_any_hash_tag(self):
+        for tag in range(20):
+            key = b"{%d}key" % tag
+            self.client.set(key, 1)
+            self.assertEqual(list(self.client.scan_iter(f"{{{tag}}}*")), [key])
+
     def test_default_pipeline_over_two_slots_fails_without_effect(self):
         with self.assertRaises(redis.ResponseError):
             self.client.pipeline().set("key", 1).set("other", 1).execute()
@@ -110,12 +101,18 @@ class Plain3(Plain2):
 class Cluster2(Commands, unittest.TestCase):
     kind, protocol = redis.RedisCluster, 2
 
-    def test_scan_iter_of_one_process_returns_each_key_once(self):
-        keys = [b"key:%d" % number for number in range(20)]
-        for key in keys:
-            self.client.set(key, 1)
-        found = self.client.scan_iter(target_nodes=self.client.get_default_node())
-        self.assertEqual(sorted(found), sorted(keys))
+    def test_scan_iter_returns_matching_keys(self):
+        keys = [b"key:%d" % number for number in range(300)]
+        pipeline = self.client.pipeline(transaction=False)
+        for key in [*keys, b"other"]:
+            pipeline.set(key, 1)
+        pipeline.execute()
+        self.assertEqual(sorted(self.client.scan_iter("key:*", count=50)), sorted(keys))
+
+    def test_dbsize_counts_each_key_once(self):
+        for number in range(20):
+            self.client.set(number, 1)
+        self.assertEqual(self.client.dbsize(target_nodes=redis.RedisCluster.PRIMARIES), 20)
 
     def test_discovers_all_processes(self):
         self.assertEqual(sorted(node.port for node in self.client.get_primaries()), PORTS)

@@ -85,9 +85,10 @@ fn one_shard_becomes_four_and_then_sixteen() {
 
         // Each key is in its own shard, and the count over all shards leaves no room for a copy.
         let connection = &mut cluster[0].connect();
-        check(connection, "DBSIZE", ":5050");
-        let keys = strings.join(" ");
-        check(connection, &format!("MGET {keys}"), &format!("[{keys}]"));
+        cluster.check_key_count(5050);
+        for key in &strings {
+            check(connection, &format!("GET {key}"), key);
+        }
         for key in &hashes {
             check(connection, &format!("HGET {key} field"), key);
             check(connection, &format!("PEXPIRETIME {key}"), ":9000000000123");

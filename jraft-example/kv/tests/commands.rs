@@ -128,19 +128,17 @@ const EXPIRY: &str = "
 
 /// A cluster client does not send these as they are: it splits them, or sends them to all machines.
 const PLAIN_ONLY: &str = "
-    DBSIZE => :2
-    KEYS [b-z] => [b]
-    SCAN 0 MATCH a* COUNT 100 TYPE string => [0 [a]]
     SCAN 0 TYPE list => [0 []]
     SCAN 0 COUNT 0 COUNT 1 => -ERR syntax error
     SCAN 18446744073709551615 => [0 []]
     SCAN x => -ERR invalid cursor
-    MSET a 1 b 2 c 3 a 4 => OK
-    MGET c a x b a => [3 4 nil 2 4]
+    MSET {k}a 1 {k}b 2 {k}c 3 {k}a 4 => OK
+    MGET {k}c {k}a {k}x {k}b {k}a => [3 4 nil 2 4]
+    SCAN 0 MATCH {k}a* COUNT 100 TYPE string => [0 [{k}a]]
     RENAME a b => -CROSSSLOT Keys in request don't hash to the same slot
     MSETNX x 1 y 2 => -CROSSSLOT...
-    DEL a b x => :2
-    EXISTS a b c c => :2
+    DEL {k}a {k}b {k}x => :2
+    EXISTS {k}a {k}b {k}c {k}c => :2
     TIME => [?????????? ...
     FLUSHDB ASYNC => OK
     DBSIZE => :0
@@ -228,6 +226,82 @@ fn assert_lock_is_exclusive(machines: &[Machine]) {
         }
     });
     check(connection, "GET count", "30");
+}
+
+#[test]
+fn command_with_keys_of_several_slots_is_refused_without_effect() {
+    let cluster = Cluster::start(1, &[]);
+    let connection = &mut cluster[0].connect();
+    check_all(connection, "SET a 1 => OK\nSET b 2 => OK\nSET f 3 => OK");
+    // The slots of `b` and `f` are in one shard, which a client cannot know.
+    for command in [
+        "MSET a 5 b 6",
+        "MSET b 5 f 6",
+        "MSETNX x 5 y 6",
+        "MGET a b",
+        "DEL a b",
+        "UNLINK b f",
+        "EXISTS a b",
+        "RENAMENX a x",
+        "EVAL `return redis.call('del', KEYS[1], KEYS[2])` 2 a b",
+        "EVAL `return redis.call('del', 'a', 'b')` 0",
+        "WATCH a b",
+    ] {
+        check(connection, command, "-CROSSSLOT...");
+    }
+    check_all(connection, "GET a => 1\nGET b => 2\nGET f => 3\nDBSIZE => :3");
+    check_all(connection, "KEYS [c-z] => [f]\nSCAN 0 MATCH a* TYPE string => [0 [a]]");
+}
+
+/// Returns the keys that `SCAN` finds on one machine, in small pages.
+fn scan_all(connection: &mut redis::Connection, pattern: &str) -> Vec<String> {
+    let options = redis::ScanOptions::default().with_pattern(pattern).with_count(3);
+    let keys = connection.scan_options(options).unwrap().map(Result::unwrap);
+    sorted(keys)
+}
+
+fn sorted(keys: impl IntoIterator<Item = String>) -> Vec<String> {
+    let mut keys = Vec::from_iter(keys);
+    keys.sort();
+    keys
+}
+
+#[test]
+fn masters_together_count_and_list_each_key_once() {
+    // With two shards, one machine has no slots.
+    for shards in [1, 2, 8] {
+        let mut cluster = Cluster::new(3, shards, &[]);
+        cluster.start_all();
+        cluster.wait_until_balanced();
+        let keys = sorted((0..40).map(|i| format!("k{i}")).chain(["{t}a".into()]));
+        let mut connections = Vec::from_iter(cluster.machines.iter().map(Machine::connect));
+        for key in &keys {
+            check(&mut connections[0], &format!("SET {key} v"), "OK");
+        }
+        wait_until("agreement on the owners of the slots", || {
+            let slots = connections.iter_mut().map(|connection| call(connection, "CLUSTER SLOTS"));
+            BTreeSet::from_iter(slots).len() == 1
+        });
+
+        let mut listed = Vec::new();
+        for connection in &mut connections {
+            let own = sorted(connection.keys::<_, Vec<String>>("*").unwrap());
+            assert_eq!(scan_all(connection, "*"), own, "{shards} shards");
+            check(connection, "DBSIZE", &format!(":{}", own.len()));
+            assert!(call(connection, "INFO keyspace").contains(&format!("keys={}\r", own.len())));
+            assert_eq!(scan_all(connection, "{t}*"), ["{t}a"]);
+            if call(connection, "CLUSTER NODES").contains(" myself,master ") {
+                listed.extend(own);
+            } else {
+                assert_eq!((shards, own), (1, keys.clone()));
+            }
+        }
+        assert_eq!(sorted(listed), keys, "{shards} shards");
+
+        let client = ClusterClient::new([format!("redis://{}", cluster[0].address)]).unwrap();
+        let routed = &mut client.get_connection().unwrap();
+        check_all(routed, "DBSIZE => :41\nKEYS {t}* => [{t}a]\nFLUSHALL => OK\nDBSIZE => :0");
+    }
 }
 
 #[test]

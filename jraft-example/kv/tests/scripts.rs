@@ -80,7 +80,7 @@ fn hostile_scripts_end_and_leave_replicas_equal() {
             &format!("EVAL `redis.call('set', 'k', 1) {script}` 1 k"),
             "-ERR the ...",
         );
-        check(connection, "DBSIZE", ":0");
+        cluster.check_key_count(0);
     }
     let lines = "
         EVAL `local function f() return 1 + f() end f()` 0 => -ERR user_script:1: stack overflow...

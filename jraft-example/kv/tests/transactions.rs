@@ -27,9 +27,9 @@ fn rejected_transaction_has_no_effect_and_leaves_connection_usable() {
         (&vec![format!("ECHO {}", "x".repeat(3 << 20)); 3].join(";"), "-EXECABORT..."),
     ] {
         check_exec(connection, &format!("SET a 1;{lines}"), expected);
-        check_all(connection, "EXISTS a b => :0\nDBSIZE => :0");
+        check_all(connection, "EXISTS a => :0\nEXISTS b => :0\nDBSIZE => :0");
     }
-    check(connection, "WATCH a b", "OK");
+    check(connection, "WATCH a b", "-CROSSSLOT...");
     check_exec(connection, "SET a 1", "-CROSSSLOT...");
     let lines = "INCR a;SET a 5 NO;EVAL `return redis.call('incr', 'a')` 0;UNWATCH;GET a";
     check_exec(connection, lines, "[:1 -ERR syntax error :2 OK 2]");

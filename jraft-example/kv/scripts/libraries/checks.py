@@ -94,12 +94,13 @@ def incr(clients, key):
 
 
 def many(clients, key):
-    # Both backends implement `set_many` with a transaction, which needs the hash tag.
+    # Both backends implement `set_many` with a transaction. That needs the hash tag, as do `MGET`
+    # and `DEL`.
     tagged = {f"{TAG}{key}:{n}": {"n": n} for n in range(10)}
-    plain = {f"{key}-{n}": [n] for n in range(10)}
+    plain = {f"{TAG}{key}-{n}": [n] for n in range(10)}
     clients[0].set_many(tagged)
     concurrently(lambda item: clients[1].set(*item), plain.items())
-    expect(clients[1].get_many([*tagged, *plain, "missing"]), tagged | plain)
+    expect(clients[1].get_many([*tagged, *plain, f"{TAG}missing"]), tagged | plain)
     clients[1].delete_many(plain)
     expect(clients[0].get_many([*tagged, *plain]), tagged)
 

@@ -16,7 +16,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use super::pipeline::{Pipeline, Received};
 use super::server::Server;
 use super::session::Session;
-use super::split::OPERATION_BYTES;
+use super::shards::OPERATION_BYTES;
 use super::transaction::Transaction;
 use crate::command::{self, Command, Spec};
 use crate::memory::{Account, Charge};

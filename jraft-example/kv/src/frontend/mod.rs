@@ -8,7 +8,7 @@ mod pipeline;
 mod scripts;
 mod server;
 mod session;
-mod split;
+mod shards;
 mod tls;
 mod topology;
 mod transaction;

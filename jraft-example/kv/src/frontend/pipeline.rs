@@ -13,8 +13,9 @@ use std::time::Instant;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
+use super::global;
 use super::server::Server;
-use super::{global, split};
+use super::shards::cross_slot;
 use crate::api::Slots;
 use crate::command::{COMMANDS, Command};
 use crate::memory::Charge;
@@ -133,11 +134,11 @@ impl<'a> Pipeline<'a> {
         let state = match command {
             Command::Read(slots, read) => match router.route(slots) {
                 Some(shard) => State::Queued(Kind::Read, slots, shard.reads.push(read, charge)),
-                None => State::Steps(split::read(router, read, charge).boxed()),
+                None => State::Done(cross_slot(), charge),
             },
             Command::Write(slots, write) => match router.route(slots) {
                 Some(shard) => State::Queued(Kind::Write, slots, shard.writes.push(write, charge)),
-                None => State::Steps(split::write(router, write, charge).boxed()),
+                None => State::Done(cross_slot(), charge),
             },
             Command::Program(mut program) => {
                 let is_prepared = server.scripts.prepare(router, &mut program, &mut charge);

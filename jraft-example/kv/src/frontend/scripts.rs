@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::split::{OPERATION_BYTES, cross_slot};
+use super::shards::{OPERATION_BYTES, cross_slot};
 use crate::api::{Program, Read, Script, Slots, Step, Write};
 use crate::limits::{MAX_MESSAGE_BYTES, MAX_SCRIPT_CACHE_BYTES};
 use crate::memory::{Account, Charge};

@@ -10,7 +10,7 @@ use slog::Logger;
 
 use super::metrics::Metrics;
 use super::scripts::ScriptCache;
-use super::split::count_keys;
+use super::shards::count_keys;
 use super::tls::Tls;
 use crate::api::ShardApi;
 use crate::memory::{Account, Budget};
@@ -70,7 +70,7 @@ impl Server {
         let account = Account::new(&self.budget, /* id */ 0);
         tokio::spawn(async move {
             while let Some(router) = server.router() {
-                let keys = count_keys(router, &account).await.ok();
+                let keys = count_keys(router, &account, 0..router.shards.len()).await.ok();
                 *server.metrics.keys.lock() = keys;
                 tokio::time::sleep(COUNT_INTERVAL).await;
             }

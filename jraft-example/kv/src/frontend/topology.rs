@@ -1,7 +1,8 @@
 //! Describes the cluster in the formats of Redis Cluster.
 //!
 //! Each machine appears as a master of the slots whose shards it leads. Any machine serves any key,
-//! so an outdated description costs a client only one more hop, and it never gets `MOVED`.
+//! so an outdated description costs a client only one more hop, and it never gets `MOVED`. With a
+//! single shard, the other machines appear as its replicas.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -40,6 +41,12 @@ impl<'a> Topology<'a> {
         Self { placement, cluster, me, owners }
     }
 
+    /// Returns the first slot of each shard that this machine owns, in ascending order.
+    pub(super) fn first_own_slots(&self) -> Vec<u16> {
+        let ranges = self.owners.get(self.me).into_iter().flatten();
+        ranges.map(|range| *range.start() as u16).collect()
+    }
+
     fn host_and_port(&self, machine: &Endpoint) -> (&str, i32) {
         let (host, port) =
             self.placement.machines[machine].metadata.rsplit_once(':').unwrap_or_default();
@@ -74,12 +81,18 @@ impl<'a> Topology<'a> {
         let name = node_id(id);
         let (host, port) = self.host_and_port(id);
         let raft_port = id.port();
-        let flags = if id == self.me { "myself,master" } else { "master" };
+        let myself = if id == self.me { "myself," } else { "" };
+        let role = match self.owners.keys().next() {
+            Some(owner) if self.placement.shards.len() == 1 && *owner != id => {
+                format!("slave {}", node_id(owner))
+            }
+            _ => "master -".to_owned(),
+        };
         let version = self.placement.version.changes;
         let ranges = self.owners.get(id).into_iter().flatten();
         let slots: String =
             ranges.map(|range| format!(" {}-{}", range.start(), range.end())).collect();
-        format!("{name} {host}:{port}@{raft_port} {flags} - 0 0 {version} connected{slots}\n")
+        format!("{name} {host}:{port}@{raft_port} {myself}{role} 0 0 {version} connected{slots}\n")
     }
 
     pub(super) fn slots(&self) -> Reply {

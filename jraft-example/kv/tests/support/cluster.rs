@@ -82,6 +82,20 @@ impl Cluster {
         (0..self.machines.len()).filter(|index| self[*index].pid().is_some()).collect()
     }
 
+    /// Asserts that the machines together have `expected` keys. Needs several shards.
+    pub(crate) fn check_key_count(&self, expected: usize) {
+        // Two machines can disagree for a moment on which of them leads a shard.
+        super::wait_for("the number of keys", || {
+            let count = |machine: &Machine| redis::cmd("DBSIZE").query(&mut machine.connect());
+            let counts: Vec<usize> = self.machines.iter().map(count).map(Result::unwrap).collect();
+            if counts.iter().sum::<usize>() == expected {
+                Ok(())
+            } else {
+                Err(format!("{counts:?}"))
+            }
+        });
+    }
+
     /// Returns the index of the machine with this Raft address.
     pub(crate) fn index_of(&self, raft: &str) -> usize {
         self.machines.iter().position(|machine| machine.raft == raft).unwrap()
