@@ -197,6 +197,16 @@ fn member_that_joins_in_memory_gets_state_of_group_and_nothing_else_is_saved() {
 }
 
 #[test]
+fn command_of_member_that_awaits_its_first_snapshot_gets_reply() {
+    in_virtual_time(async {
+        let mut group = Group::new();
+        group.conf = "a:1,b:1/learner".to_owned();
+        group.start(&[0, 1]).await;
+        assert!(group.handle(1).propose(80).await.unwrap());
+    });
+}
+
+#[test]
 fn member_that_has_waited_for_the_others_founds_group_with_its_latest_release() {
     for has_files in [true, false] {
         in_virtual_time(async {

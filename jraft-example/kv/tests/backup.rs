@@ -46,8 +46,8 @@ fn backup_under_load_is_consistent_per_shard_and_keeps_expiry() {
     let saved = call(connection, "GET {a}0");
     assert!(versions.contains(&saved.parse().unwrap()), "{saved} is not in {versions:?}");
     keys().for_each(|key| check(connection, &format!("GET{key}"), &saved));
+    target.check_key_count(38);
     let script = "
-        DBSIZE => :38
         PEXPIRETIME a => :9000000000123
         TTL b => :99??
         GET b => 2

@@ -4,7 +4,7 @@
 //! they would give other results than those that were acknowledged. Four rules prevent that:
 //!
 //! - A node stores its initial state before its first entry, as a snapshot that ends at index 0
-//!   (`node/startup/initial_state.rs`). The protocol does not see that snapshot, and never sends it.
+//!   (`node/startup/initial_state.rs`). The protocol neither sees nor sends that snapshot.
 //! - A node that has a log but no stored state saves a snapshot once it has applied an entry.
 //! - Only the voters that found the group get the log from its start. Any other member gets a
 //!   snapshot, because it may run a later release.

@@ -17,7 +17,7 @@ use futures_util::FutureExt;
 use jraft_consensus::admission::batch::{BatchHeader, BatchOutcome};
 use jraft_consensus::{NodeStatus, Rejection, Role};
 use jraft_spi::env::MonoTime;
-use jraft_spi::{LogIndex, RaftError, Status};
+use jraft_spi::{LogIndex, RaftError, Status, Term};
 use tokio::sync::oneshot;
 
 use super::batch::{BatchResponse, InvalidCommand};
@@ -205,6 +205,11 @@ impl Sender {
 
     /// Sends as many commands as the stream has room for. Returns when it has room for more.
     fn send_batches(&mut self, now: MonoTime) -> Option<MonoTime> {
+        // A new member of an `App` first gets a snapshot. If that included a command, the member
+        // would not apply it, and so have no reply.
+        if self.progress.term == Term::ZERO && !self.member.forwarding.app_info.has_store {
+            return None;
+        }
         let stream = self.stream.as_mut()?;
         while !self.unsent.is_empty() {
             let next_batch_at = stream.next_batch_at()?;

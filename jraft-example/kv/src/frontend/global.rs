@@ -1,7 +1,7 @@
 //! The commands that involve several shards or all machines. They are not atomic across shards.
 //!
-//! A cluster client sends `DBSIZE`, `KEYS` and `SCAN` to every master, and merges the replies. As in
-//! Redis Cluster, a machine therefore answers them only for its own slots.
+//! A cluster client sends `DBSIZE`, `KEYS` and `SCAN` to every master, and merges the replies. As
+//! in Redis Cluster, a machine therefore answers them only for its own slots.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
