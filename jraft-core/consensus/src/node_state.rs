@@ -118,7 +118,7 @@ impl NodeState {
             membership: MembershipState::new(initial_conf, &meta),
             health: HealthState::new(data.diverged.halt_at_start()),
             data,
-            shared: SharedState::default(),
+            shared: SharedState::new(&meta),
             read: ReadState::new(meta.longest_lease_ms, now),
             snapshots: Snapshots::new(snapshot, retention, interrupted_install, now),
             setup: Arc::new(setup),

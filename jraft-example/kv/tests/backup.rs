@@ -46,8 +46,8 @@ fn backup_under_load_is_consistent_per_shard_and_keeps_expiry() {
     let saved = call(connection, "GET {a}0");
     assert!(versions.contains(&saved.parse().unwrap()), "{saved} is not in {versions:?}");
     keys().for_each(|key| check(connection, &format!("GET{key}"), &saved));
+    target.check_key_count(38);
     let script = "
-        DBSIZE => :38
         PEXPIRETIME a => :9000000000123
         TTL b => :99??
         GET b => 2
@@ -85,9 +85,10 @@ fn one_shard_becomes_four_and_then_sixteen() {
 
         // Each key is in its own shard, and the count over all shards leaves no room for a copy.
         let connection = &mut cluster[0].connect();
-        check(connection, "DBSIZE", ":5050");
-        let keys = strings.join(" ");
-        check(connection, &format!("MGET {keys}"), &format!("[{keys}]"));
+        cluster.check_key_count(5050);
+        for key in &strings {
+            check(connection, &format!("GET {key}"), key);
+        }
         for key in &hashes {
             check(connection, &format!("HGET {key} field"), key);
             check(connection, &format!("PEXPIRETIME {key}"), ":9000000000123");

@@ -122,7 +122,7 @@ impl FileSnapshotStorage {
 
     /// Creates the store of a group in the data directory `data_dir`. `locate` returns the store's
     /// directory once the group exists. That directory is created with the first snapshot, so that
-    /// a new group needs no file and no fsync.
+    /// a group without one needs no file and no fsync.
     pub(crate) fn in_data_dir(
         disk: Arc<dyn Disk>,
         data_dir: &Path,
@@ -159,7 +159,7 @@ impl FileSnapshotStorage {
     /// Durably renames the directory of the current `draft`.
     fn move_draft(&self, draft: Box<dyn SnapshotDraft>, to: &Path) -> Result<(), StorageError> {
         let from = &self.draft_dir;
-        // The target exists if an earlier call failed after its rename.
+        // The target exists if an earlier call failed after its rename, or has an initial state.
         self.root.remove(to)?;
         self.root.disk.rename(from, to).context_or_disk_full("rename", from)?;
         self.root.sync()?;
@@ -255,7 +255,7 @@ impl SnapshotStorage for FileSnapshotStorage {
         let key = SnapshotKey::of(&table);
         let index = key.index;
         let newest = self.newest.index;
-        if key <= self.newest {
+        if key <= self.newest && newest > LogIndex::ZERO {
             return Err(StorageError::Other(format!(
                 "cannot publish a snapshot that ends at entry {index}: the newest ends at {newest}"
             )));

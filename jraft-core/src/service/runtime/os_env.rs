@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use chacha20::ChaCha20Rng;
 use chacha20::rand_core::{Rng as _, SeedableRng as _};
 use futures_util::FutureExt;
-use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, Rng, SpawnTarget, Spawner};
+use jraft_spi::env::{Boot, BoxFuture, Clock, Env, MonoTime, Rng, SeededRng, SpawnTarget, Spawner};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 
@@ -47,7 +47,7 @@ impl LoopThread {
         let event_loop = handle.clone();
         let spawner = OsSpawner { handle, pool: Arc::clone(&pool), log: log.clone() };
         let env = Env::new(
-            Arc::new(OsClock { start: uptime(), event_loop }),
+            Arc::new(OsClock { start: uptime(), boot_id: boot_id(), event_loop }),
             Arc::new(rng),
             Arc::new(spawner),
             log,
@@ -94,12 +94,18 @@ impl Rng for SecureRng {
     }
 }
 
+/// Hashes the identity of the boot. The hash is persisted, so it must not depend on the build.
+fn boot_id() -> Option<u64> {
+    Some(SeededRng::new(0).stream(&platform::boot_identity()?)())
+}
+
 fn time_since(start: Duration) -> MonoTime {
     MonoTime::from_nanos(uptime().saturating_sub(start).as_nanos() as u64)
 }
 
 struct OsClock {
     start: Duration,
+    boot_id: Option<u64>,
     /// The runtime that drives the timers.
     event_loop: Handle,
 }
@@ -138,6 +144,10 @@ impl Clock for OsClock {
 
     fn suspended(&self) -> Duration {
         platform::suspended_time()
+    }
+
+    fn boot(&self) -> Option<Boot> {
+        self.boot_id.map(|id| Boot { id, uptime_at_origin: self.start })
     }
 
     fn sleep_blocking(&self, time: Duration) {
@@ -201,5 +211,20 @@ mod tests {
             }
         }
         assert_eq!(values.len(), 12);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn clocks_with_different_origins_agree_on_boot_and_uptime() {
+        let log = slog::Logger::root(slog::Discard, slog::o!());
+        let first = LoopThread::start(0, &log).unwrap();
+        let second = LoopThread::start(1, &log).unwrap();
+        let boot = |thread: &LoopThread| thread.env.clock.boot().unwrap();
+        assert_eq!(boot(&first).id, boot(&second).id);
+        for thread in [&first, &second] {
+            let before = uptime();
+            let since_origin = thread.env.clock.now().since(MonoTime::ZERO);
+            assert!((before..=uptime()).contains(&(boot(thread).uptime_at_origin + since_origin)));
+        }
     }
 }
