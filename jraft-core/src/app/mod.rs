@@ -10,12 +10,10 @@ mod standalone;
 mod handle;
 mod machine;
 mod read;
-mod shape;
 mod start;
 mod state;
 #[cfg(feature = "wal")]
 mod stored;
-mod strict;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod variant;

@@ -13,7 +13,7 @@ use serde::ser::Error as _;
 use serde::{Deserialize, Serialize, Serializer};
 use tokio::sync::oneshot;
 
-use super::shape::MAX_DEPTH;
+use super::codec::MAX_DEPTH;
 use super::{App, AppHandle};
 use crate::command::tests::send_forward_request;
 use crate::error::Error;

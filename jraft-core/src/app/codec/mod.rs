@@ -4,6 +4,9 @@
 //! diverge. Replies may contain them, because replies do not affect the state. The test
 //! `only_replies_may_have_unknown_fields` checks this.
 
+mod shape;
+mod strict;
+
 use std::any::type_name;
 use std::io;
 
@@ -14,8 +17,9 @@ use rmp_serde::config::BytesMode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::shape::{ShapeError, check_depth_and_length};
-use super::strict;
+#[cfg(test)]
+pub(super) use self::shape::MAX_DEPTH;
+use self::shape::{ShapeError, check_depth_and_length};
 use crate::command::FAILURE_PREFIX;
 use crate::error::{CommandError, Error};
 

@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 
 /// The maximum nesting depth of lists and maps. The limit prevents a stack overflow, which would
 /// abort the process: decoding uses a few KiB of stack per level. `serde_json` has the same limit.
-pub(super) const MAX_DEPTH: usize = 128;
+pub(crate) const MAX_DEPTH: usize = 128;
 
 /// A structural problem in a MessagePack value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
