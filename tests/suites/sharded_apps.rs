@@ -2,6 +2,7 @@
 
 mod health;
 mod identity;
+mod values;
 
 use std::future::pending;
 use std::io;

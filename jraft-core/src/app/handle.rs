@@ -11,11 +11,11 @@ use jraft_consensus::Rejection;
 use jraft_spi::{LogIndex, RaftError, Status};
 
 use super::Application;
-use super::codec::{InvalidCommand, decode_reply, encode_command_into};
+use super::codec::{InvalidCommand, decode_reply, encode_command_into, requirements_of};
 use super::read::Reader;
 use crate::command::watch::Watches;
 use crate::command::{
-    AppliedReply, RawHandle, ReplyFuture, RequestId, RequestKey, envelope_header,
+    AppliedReply, RawHandle, ReplyFuture, RequestId, RequestKey, Requirements, envelope_header,
 };
 use crate::error::Error;
 use crate::node::Node;
@@ -101,17 +101,18 @@ impl<A: Application> AppHandle<A> {
     ///   timeout expired, or a retry cannot help: the node is shut down (`ENODESHUTDOWN`), has
     ///   failed or halted, or is [not a member](Rejection::NotMember), or the command is invalid
     ///   (`EINVAL`). A command is invalid
-    ///   if it is too large, or cannot be decoded (for example, more than 128 levels of nesting).
+    ///   if it is too large or too deep, or if decoding would not
+    ///   [restore it](crate::App::Command).
     ///   It is also invalid if it is proposed from within `apply` or a read closure, because that
     ///   could deadlock. During a rolling upgrade, a command fails with `EVERSION` if the leader
-    ///   cannot decode it, or if it requires a `VERSION` that some member does not run yet.
+    ///   cannot decode it, or if it requires a `VERSION` or an encoding that some member lacks.
     ///   A `StoredApp` also rejects commands while its disks are [almost full](Rejection::NoSpace).
     /// - [`Error::Unknown`]: the command may have been applied. This node stopped, its state
     ///   machine [halted](crate::status::NodeStatus::halted), it installed a snapshot that may
     ///   include the command, or it could not reach a quorum before the timeout.
     /// - [`Error::Command`]: the `apply` of a `StoredApp` has failed, and changed nothing.
     /// - [`ReplyUnavailable`](crate::Error::ReplyUnavailable): the command was applied, but its
-    ///   reply could not be encoded or decoded.
+    ///   reply would not have [arrived unchanged](crate::App::Reply).
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the command only if it still waits for room in the queue.
@@ -163,7 +164,7 @@ impl<A: Application> AppHandle<A> {
 
     fn send(&self, id: Option<RequestId>, cmd: &A::Command) -> AppProposal<A> {
         AppProposal::new(match self.encode(id, cmd) {
-            Ok(command) => self.raw.submit_encoded(id, command, A::requirements(cmd)),
+            Ok((command, requirements)) => self.raw.submit_encoded(id, command, requirements),
             Err(error) => self.raw.reject(error),
         })
     }
@@ -184,7 +185,12 @@ impl<A: Application> AppHandle<A> {
         self.raw.common_version()
     }
 
-    fn encode(&self, id: Option<RequestId>, cmd: &A::Command) -> Result<Vec<u8>, Rejection> {
+    /// Returns the command in its envelope, and what it requires.
+    fn encode(
+        &self,
+        id: Option<RequestId>,
+        cmd: &A::Command,
+    ) -> Result<(Vec<u8>, Requirements), Rejection> {
         self.reader.check_not_reentrant().map_err(Rejection::Invalid)?;
         let invalid = |message| Rejection::Invalid(Status::new(RaftError::EINVAL, message));
 
@@ -196,10 +202,14 @@ impl<A: Application> AppHandle<A> {
         }
 
         let mut command = envelope_header(id.map(RequestKey::Id));
+        let start = command.len();
         let node = self.node().inner();
         let limit = node.max_payload_bytes();
         match encode_command_into(&mut command, cmd, limit) {
-            Ok(()) => Ok(command),
+            Ok(()) => {
+                let requirements = requirements_of::<A>(cmd, &command[start..]);
+                Ok((command, requirements))
+            }
             Err(InvalidCommand::TooLarge) => Err(node.too_large(format_args!("more than {limit}"))),
             Err(error) => Err(invalid(error.to_string())),
         }

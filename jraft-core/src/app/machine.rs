@@ -1,11 +1,18 @@
 //! Adapts an `App` to the `StateMachine` trait.
 
+use std::sync::Arc;
+
 use bytes::BytesMut;
+use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
 use serde::de::DeserializeOwned;
 
 use super::App;
-use super::codec::{decode_committed, decode_state, encode_reply, encode_state};
+use super::codec::{
+    CapturedState, CodecError, decode_committed, decode_state, decode_state_as, encode_reply,
+    encode_state,
+};
 use super::state::State;
+use crate::node::{AppPart, AppStatus};
 use crate::state_machine::{
     ApplyContext, ApplyError, DATABASE_FILE, Entries, ForwardingStateMachine, GroupTime,
     SaveSnapshot, SnapshotReader, StateMachine,
@@ -15,23 +22,43 @@ pub(super) struct AppMachine<A: App> {
     state: State<A>,
     /// Replies are encoded into this buffer, so that many of them share one allocation.
     reply_buffer: BytesMut,
+    /// Has the protocol version that the applied log records.
+    status: Arc<AppStatus>,
 }
 
 impl<A: App> AppMachine<A> {
     /// Returns the state machine and a reference to its state for readers.
-    pub(super) fn new(app: A) -> (Self, State<A>) {
+    pub(super) fn new(app: A, status: Arc<AppStatus>) -> (Self, State<A>) {
         let state = State::new(app);
-        (Self { state: state.clone(), reply_buffer: BytesMut::new() }, state)
+        (Self { state: state.clone(), reply_buffer: BytesMut::new(), status }, state)
+    }
+
+    /// Returns the background work that encodes the state of `capture`, for the current protocol
+    /// version. The status shows a refusal, because no caller waits for most snapshots.
+    fn encoder(
+        &self,
+        capture: impl FnOnce() -> Result<CapturedState<A>, ApplyError> + Send + 'static,
+    ) -> Box<dyn FnOnce() -> Result<Vec<u8>, ApplyError> + Send> {
+        let status = Arc::clone(&self.status);
+        let protocol_version = status.protocol_version();
+        Box::new(move || {
+            let encoded = capture().and_then(|state| state.into_bytes(protocol_version));
+            let describe = |error| format!("snapshots fail, so the log is not compacted: {error}");
+            status.set_failure(AppPart::Snapshot, encoded.as_ref().err().map(describe));
+            encoded
+        })
     }
 }
 
 impl<A: App> StateMachine for AppMachine<A> {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         let mut app = self.state.lock();
+        let protocol_version = self.status.protocol_version();
         for mut entry in entries {
             let reply = app.apply(&entry.apply_context(), decode_committed(entry.data())?);
             if entry.needs_reply() {
-                entry.set_encoded_reply(encode_reply(&mut self.reply_buffer, &reply));
+                let reply = encode_reply(&mut self.reply_buffer, &reply, protocol_version);
+                entry.set_encoded_reply(reply);
             }
         }
         Ok(())
@@ -44,15 +71,15 @@ impl<A: App> StateMachine for AppMachine<A> {
         let app = self.state.lock();
         // `read` fails if `apply` has panicked, because the state may then be inconsistent.
         if let Ok(Some(fork)) = app.read(A::fork) {
-            return Some(save_verified::<A>(Box::new(move || Ok(encode_state(&fork)?))));
+            return Some(save_verified::<A>(self.encoder(move || CapturedState::new(&fork))));
         }
-        let encoded = app.read(|app| encode_state(app));
-        Some(save_verified::<A>(Box::new(move || Ok(encoded??))))
+        let captured = app.read(CapturedState::new);
+        Some(save_verified::<A>(self.encoder(move || captured?)))
     }
 
     /// Replaces the state. Readers see either the old state or the new one.
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        let state = snapshot.app()?;
+        let state = snapshot.decode_app(decode_state)?;
         self.state.lock().restore(state);
         Ok(())
     }
@@ -73,12 +100,17 @@ impl SnapshotReader {
     /// fields.
     ///
     /// # Errors
-    /// Fails if no `App` saved the snapshot, or if its fields differ from those of `T`.
+    /// Fails if no `App` saved the snapshot, or if its fields differ from those of `T`. Within
+    /// tagged or untagged enums and flattened fields, it skips those that `T` lacks.
     pub fn app<T: DeserializeOwned>(&self) -> Result<T, ApplyError> {
+        self.decode_app(decode_state_as)
+    }
+
+    fn decode_app<T>(&self, decode: fn(&[u8]) -> Result<T, CodecError>) -> Result<T, ApplyError> {
         if !self.has_file(STATE_FILE) && self.has_file(DATABASE_FILE) {
             return Err(ApplyError::new("it holds a database, so it needs `start_stored`"));
         }
-        decode_state(&self.read(STATE_FILE)?).map_err(|error| {
+        decode(&self.read(STATE_FILE)?).map_err(|error| {
             ApplyError::new(format!(
                 "{error}. If a newer version wrote the snapshot, run that version. If an older one \
                  did, the fields added since then need `#[serde(default)]`"
@@ -123,7 +155,7 @@ fn verify_round_trip<A: App>(bytes: &[u8]) -> Result<(), ApplyError> {
 fn round_trip<A: App>(bytes: &[u8]) -> Result<Vec<u8>, ApplyError> {
     let state = decode_state::<A>(bytes)
         .map_err(|error| ApplyError::new(format!("cannot decode the encoded state: {error}")))?;
-    Ok(encode_state(&state)?)
+    encode_state(&state, PROTOCOL_VERSION)
 }
 
 /// The error message for a state that cannot be hashed because its encoding varies.

@@ -78,22 +78,27 @@ use crate::state_machine::{ApplyContext, GroupTime};
 /// randomness, the environment or the iteration order of a hash map. Every replica, including
 /// the leader, applies the command as *decoded* from the log, not the value that was proposed.
 ///
-/// The state, commands and replies are encoded as MessagePack with field names. A command or
-/// snapshot with an unknown field is an error. Read `docs/develop/upgrades.md`
-/// before you change these types or the behavior of `apply`.
+/// The state, commands and replies are encoded as MessagePack with field names. The state may be
+/// nested up to 1,023 levels deep; `docs/develop/encoding.md` has all limits. A command or snapshot
+/// with an unknown field is an error. Read `docs/develop/upgrades.md` before you change these types
+/// or the behavior of `apply`.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` does not implement `App`",
     note = "`start_app` replicates an `App`, whose state is in memory",
     note = "for a `StoredApp`, call `start_stored`; for a `StateMachine`, call `start`"
 )]
 pub trait App: Serialize + DeserializeOwned + Send + 'static {
-    /// The command type. Lists and maps can be nested up to 128 levels deep.
+    /// The command type.
+    ///
+    /// A command is rejected if `apply` would not receive it unchanged: if it is nested more than
+    /// 128 levels deep, or if serde would decode it as another variant of an untagged enum.
     type Command: Serialize + DeserializeOwned + Send + 'static;
     /// The reply type.
     ///
     /// The proposer always receives the reply after a MessagePack round trip, even on the leader.
-    /// `Some(())` and `Some(None)` therefore become `None`, and fields marked `#[serde(skip)]` get
-    /// their defaults. If the round trip fails, the command is still applied and the proposer gets
+    /// That keeps values such as `Some(())` and `Some(None)`, but fields marked `#[serde(skip)]`
+    /// get their defaults. A reply has the limits of a [command](Self::Command). If it would not
+    /// arrive unchanged, the command is still applied and the proposer gets
     /// [`ReplyUnavailable`](crate::Error::ReplyUnavailable). A member encodes a reply only if it
     /// has to return it to the proposer, or store it for a retry of the request.
     type Reply: Serialize + DeserializeOwned + Send + 'static;

@@ -1,9 +1,10 @@
 //! Runs an application without a node, for the simulator.
 
+use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
 use jraft_spi::{LogIndex, RaftError, Status};
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use super::codec::{decode_reply, decode_strictly, encode_command_into};
+use super::codec::{decode_reply, decode_without_serialize, encode_command_into};
 use super::machine::AppMachine;
 use super::read::Reader;
 #[cfg(feature = "wal")]
@@ -11,6 +12,7 @@ use super::stored::database::{OpenStore, StoredDatabase};
 use super::{App, AppHandle, Application};
 use crate::command::RawHandle;
 use crate::error::Error;
+use crate::node::AppStatus;
 use crate::state_machine::{ForwardingStateMachine, GroupTime};
 
 /// An application that is not attached to a node. `M` is its state machine or its database.
@@ -28,7 +30,9 @@ impl<A: Application, M: ?Sized> std::fmt::Debug for StandaloneApp<A, M> {
 impl<A: App> StandaloneApp<A> {
     /// Wraps `app` in a state machine.
     pub fn new(app: A) -> Self {
-        let (machine, state) = AppMachine::new(app);
+        let status = AppStatus::default();
+        status.raise_protocol_version(PROTOCOL_VERSION);
+        let (machine, state) = AppMachine::new(app, status.into());
         Self { machine: Box::new(machine), reader: Reader::Memory(state) }
     }
 
@@ -98,7 +102,7 @@ pub fn encode_command<A: Application>(cmd: &A::Command) -> Result<Vec<u8>, Statu
 /// # Errors
 /// Returns a message if `bytes` cannot be decoded.
 pub fn decode_replicated<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    decode_strictly(bytes).map_err(|error| error.to_string())
+    decode_without_serialize(bytes).map_err(|error| error.to_string())
 }
 
 /// Returns the message of the command's error, if an encoded reply is one.

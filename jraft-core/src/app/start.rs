@@ -1,8 +1,9 @@
 //! Starts a group that replicates an `App`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
-use super::codec::decode;
+use super::codec::{decode, requirements_of};
 use super::machine::AppMachine;
 use super::read::Reader;
 use super::{App, AppHandle, Application};
@@ -34,8 +35,9 @@ impl RaftGroupBuilder {
         self,
         app: A,
     ) -> Result<RaftGroupService<AppHandle<A>>, StartError> {
-        let (machine, state) = AppMachine::new(app);
-        let service = self.start_app_host(Box::new(machine), app_info::<A>()).await?;
+        let app_info = app_info::<A>();
+        let (machine, state) = AppMachine::new(app, Arc::clone(&app_info.status));
+        let service = self.start_app_host(Box::new(machine), app_info).await?;
         Ok(service.map(|raw| AppHandle::new(raw, Reader::Memory(state))))
     }
 }
@@ -45,11 +47,11 @@ pub(super) fn app_info<A: Application>() -> AppInfo {
 }
 
 /// Decodes a command and returns what it requires.
-pub(super) fn requirements<A: Application>(command: &[u8]) -> Result<Requirements, String> {
+pub(super) fn requirements<A: Application>(bytes: &[u8]) -> Result<Requirements, String> {
     // This runs on an event loop, and the command may come from a remote client.
     let result = catch_unwind(AssertUnwindSafe(|| {
-        let command: A::Command = decode(command).map_err(|error| error.to_string())?;
-        Ok(A::requirements(&command))
+        let command: A::Command = decode(bytes).map_err(|error| error.to_string())?;
+        Ok(requirements_of::<A>(&command, bytes))
     }));
     result.unwrap_or_else(|panic| Err(format!("the application panicked: {}", panic_text(&*panic))))
 }

@@ -7,7 +7,8 @@ use serde::de::DeserializeOwned;
 ///
 /// Implement it on any type, such as an empty struct. All four types are encoded as MessagePack
 /// with field names. A member rejects a command or query with an unknown field, and a client
-/// ignores unknown fields in replies and answers. Upgrade the members before their clients.
+/// ignores unknown fields in replies and answers. Upgrade the members before their clients. A value
+/// that would not arrive unchanged is an error: see `docs/develop/encoding.md`.
 pub trait Api: 'static {
     /// The command type: [`App::Command`](crate::App::Command).
     type Command: Serialize + DeserializeOwned + Send + 'static;

@@ -209,7 +209,7 @@ impl<P: Api> GroupClient<P> {
     ///   store it. The replies in one response may fill half of `max_frame_bytes`. Replies of more
     ///   than 64 KiB are not stored.
     /// - [`ReplyUnavailable`](crate::Error::ReplyUnavailable): the command was applied, but its
-    ///   reply could not be encoded or decoded.
+    ///   reply would not have [arrived unchanged](crate::App::Reply).
     ///
     /// # Cancel safety
     /// Nothing is sent until the future is polled. If it is dropped later, the command is no longer

@@ -12,17 +12,19 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::maybe_done;
 use jraft_consensus::Rejection;
+use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
 use jraft_spi::env::{Env, MonoTime, SpawnTarget};
 use jraft_spi::identity::{Access, Identity};
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
 use jraft_spi::sim::threshold;
 use jraft_spi::{LogIndex, RaftError, Status};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::api::{Api, Request};
 use super::protocol::{self, CALL_OVERHEAD, Call, GroupInfo, RequestHeader};
-use crate::app::codec::{decode, encode_reply, has_unknown_name};
+use crate::app::codec::{decode, encode_reply, requirements_of};
 use crate::app::variant::call_name;
 use crate::app::{AppHandle, Application};
 use crate::command::wire::truncated_message;
@@ -102,7 +104,7 @@ impl<A: Application> RaftGroupService<AppHandle<A>> {
     {
         self.add_client_server::<P, F>(
             self.handle().raw().clone(),
-            |_, command, _| Ok(A::requirements(command)),
+            |_, command, bytes| Ok(requirements_of::<A>(command, bytes)),
             Box::new(allow),
             Box::new(query),
         )
@@ -403,7 +405,9 @@ where
         buffer: &mut BytesMut,
         abandoned: impl Future<Output = ()>,
     ) -> Result<Bytes, Status> {
-        let answer = async { Ok(encode_reply(buffer, &(self.query)(query).await?)) };
+        // An answer reaches neither the log nor another member, so the group's version is no limit.
+        let answer =
+            async { Ok(encode_reply(buffer, &(self.query)(query).await?, PROTOCOL_VERSION)) };
         tokio::select! {
             biased;
             () = abandoned => {
@@ -510,7 +514,11 @@ where
         Err(Status::new(RaftError::EACCES, message))
     }
 
-    fn decode<T: DeserializeOwned>(&self, bytes: &[u8], kind: &str) -> Result<T, Status> {
+    fn decode<T: Serialize + DeserializeOwned>(
+        &self,
+        bytes: &[u8],
+        kind: &str,
+    ) -> Result<T, Status> {
         let invalid = |message| Status::new(RaftError::EINVAL, message);
         let limit = self.max_call_bytes() as usize;
         if bytes.len() > limit {
@@ -522,7 +530,7 @@ where
             let name = type_name::<T>();
             let problem =
                 format!("{id} of group {group} cannot decode the {kind} as `{name}`: {error}");
-            if !has_unknown_name::<T>(bytes) {
+            if !error.is_unknown_name() {
                 return invalid(problem);
             }
             let message = format!(

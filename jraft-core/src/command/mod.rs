@@ -97,7 +97,7 @@ pub(crate) use self::proposal::ReplyFuture;
 #[cfg(feature = "sim")]
 pub use self::raw::RawProposal;
 pub(crate) use self::remote_wait::RemoteWait;
-pub(crate) use self::requirements::{CommandRequirements, Requirements};
+pub(crate) use self::requirements::{CommandRequirements, MARKS_SINCE, MarkUse, Requirements};
 pub(crate) use self::result::{AppliedReply, CommandResult, FAILURE_PREFIX};
 #[cfg(feature = "sim")]
 pub use self::standalone::{apply_standalone, state_hash};

@@ -25,6 +25,7 @@ use jraft_spi::{RaftError, Status, Term};
 use super::backoff::Backoff;
 use super::envelope::{self, RequestKey};
 use super::member::Member;
+use super::requirements::{MARKS_SINCE, MarkUse};
 use crate::node::AppPart;
 use crate::state_machine::GroupTime;
 
@@ -125,6 +126,65 @@ pub(super) fn check_app_version(leader: &Member, required: u32) -> Result<(), Re
     Err(Refusal::Final(status))
 }
 
+/// Checks that the log records the protocol version for the marks of a command, or of its reply.
+///
+/// # Errors
+/// - `EVERSION`: a member has an older library, or the group can still be rolled back.
+/// - `EBUSY`: a member's version has not been reported, or is not yet recorded in the log.
+pub(super) fn check_marks(leader: &Member, marks: MarkUse) -> Result<(), Refusal> {
+    if marks == MarkUse::Never
+        || leader.forwarding.recorded_versions().protocol_version >= MARKS_SINCE
+    {
+        return Ok(());
+    }
+    let refusal = refuse_marks(leader);
+    if marks == MarkUse::InCommand {
+        return Err(refusal);
+    }
+    // Most replies need no marks, so only the first commands of a leader wait, and never for as
+    // long as their timeout.
+    let max_age_ms = leader.node.options().request_timeout_ms / 2;
+    match refusal {
+        Refusal::Temporary(_) if leader.node.report().leader_age_ms < max_age_ms => Err(refusal),
+        Refusal::Temporary(_) | Refusal::Final(_) => Ok(()),
+    }
+}
+
+/// Returns why the log does not record [`MARKS_SINCE`] yet.
+fn refuse_marks(leader: &Member) -> Refusal {
+    let status = |error, reason: &str| {
+        let message = format!(
+            "a value like `Some(None)` or `Some(())` needs protocol version {MARKS_SINCE} of jraft, \
+             but {reason}"
+        );
+        Status::new(error, message)
+    };
+    let common = leader.node.inner().common_version();
+    if (FIRST_PROTOCOL_VERSION..MARKS_SINCE).contains(&common.protocol_version) {
+        let running = common.protocol_version;
+        let reason = format!("a member runs version {running}: upgrade all members first");
+        return Refusal::Final(status(RaftError::EVERSION, &reason));
+    }
+
+    let limit = leader.forwarding.version_limit();
+    let app_info = &leader.forwarding.app_info;
+    let allowed = common.reported_app_version.min(limit.app_version);
+    let can_roll_back = allowed.max(leader.forwarding.recorded_app_version()) < app_info.version
+        || app_info.status.failure(AppPart::Migration).is_some();
+    if can_roll_back || limit.protocol_version < MARKS_SINCE {
+        let reason = "the group is held at an older version, by `version_limit`, by a failed \
+                      migration, or until all its members and machines are upgraded";
+        return Refusal::Final(status(RaftError::EVERSION, reason));
+    }
+
+    let reason = match &common.unreported_member {
+        Some(peer) => format!("{peer} has not reported its version: start it, or remove it"),
+        None => "that version cannot be recorded in the log until every member responds".to_owned(),
+    };
+    let status = status(RaftError::EBUSY, &reason);
+    if all_members_respond(leader) { Refusal::Temporary(status) } else { Refusal::Final(status) }
+}
+
 const NO_SCHEMA: &str = "the group is new, and its first migration has not been applied yet";
 
 /// Waits for up to `request_timeout_ms` until `member` has applied the group's first migration.
@@ -202,6 +262,7 @@ pub(super) fn spawn_version_recorder(leader: Member, term: Term, delay_timeouts:
     let goal =
         SupportedVersions::from_numbers(PROTOCOL_VERSION, leader.forwarding.app_info.version);
     let mut recorder = VersionRecorder {
+        is_first_leader: leader.forwarding.awaits_first_migration(),
         leader,
         started_at: env.clock.now(),
         delay_timeouts,
@@ -226,6 +287,8 @@ struct VersionRecorder {
     leader: Member,
     started_at: MonoTime,
     delay_timeouts: u32,
+    /// Whether the group of a `StoredApp` had no schema when this leader started.
+    is_first_leader: bool,
     /// The versions of this binary, or the recorded ones after a migration has failed. A migration
     /// pauses all commands, so it is not repeated before the next leader starts.
     goal: SupportedVersions,
@@ -285,7 +348,10 @@ impl VersionRecorder {
         // One of those reports may have lowered the versions just now.
         let is_confirmed = have_members_reported_within(&self.leader, now.since(since))
             && self.supported_versions(recorded) == versions;
-        (is_confirmed && !self.is_leader_too_new()).then_some(versions)
+        // The first entry of a new group may precede the reports of its members. Its first commands
+        // may wait for the protocol version, and no earlier leader can be stopping for a rollback.
+        let completes_start = self.is_first_leader && versions.app_version == recorded.app_version;
+        (is_confirmed && (completes_start || !self.is_leader_too_new())).then_some(versions)
     }
 
     /// Returns the versions that the latest reports of the members allow.

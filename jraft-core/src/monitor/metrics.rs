@@ -130,7 +130,8 @@ pub(super) const METRICS: &[Metric] = &[
     ),
     metric(
         "app_failed",
-        "1 if a migration, `on_time` or `wake_at` has failed, or a call or a save is stuck",
+        "1 if a migration, `on_time`, `wake_at` or an encoding has failed, or a call or a save is \
+         stuck",
         Gauge(|node| flag(has_app_failed(&node.report))),
     )
     .scope(Scope::Max),

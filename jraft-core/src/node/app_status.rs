@@ -20,13 +20,15 @@ pub(crate) enum AppPart {
     Migration,
     OnTime,
     WakeAt,
+    /// The encoding of the state of an `App`.
+    Snapshot,
 }
 
 impl AppPart {
     const fn problem_kind(self) -> ProblemKind {
         match self {
             Self::Migration => ProblemKind::MigrationFailed,
-            Self::OnTime | Self::WakeAt => ProblemKind::AppFailure,
+            Self::OnTime | Self::WakeAt | Self::Snapshot => ProblemKind::AppFailure,
         }
     }
 }

@@ -1,15 +1,16 @@
-//! Checks the length and nesting depth of a MessagePack value without recursion.
+//! Walks through a MessagePack value without recursion: checks its length and depth, or lists its
+//! maps.
+
+use std::ops::Range;
 
 use smallvec::SmallVec;
 
-/// The maximum nesting depth of lists and maps. The limit prevents a stack overflow, which would
-/// abort the process: decoding uses a few KiB of stack per level. `serde_json` has the same limit.
-pub(crate) const MAX_DEPTH: usize = 128;
+use super::depth::{MAX_DEPTH, TooDeep};
 
 /// A structural problem in a MessagePack value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ShapeError {
-    #[error("lists and maps are nested more than {MAX_DEPTH} levels deep")]
+    #[error("{}", TooDeep::Levels(MAX_DEPTH))]
     TooDeep,
     #[error("{0} trailing bytes after the value")]
     TrailingBytes(usize),
@@ -32,13 +33,99 @@ pub(super) fn check_depth_and_length(mut bytes: &[u8]) -> Result<(), ShapeError>
         let Some(ValueHeader { len, children }) = next_value(bytes) else { return Ok(()) };
         bytes = bytes.get(len..).unwrap_or_default();
         if children > 0 {
-            if pending.len() > MAX_DEPTH {
+            if pending.len() > usize::from(MAX_DEPTH) {
                 return Err(ShapeError::TooDeep);
             }
             pending.push(children);
         }
     }
     if bytes.is_empty() { Ok(()) } else { Err(ShapeError::TrailingBytes(bytes.len())) }
+}
+
+/// A map within a value.
+pub(super) struct Map<'a, 'keys> {
+    /// The position of its header.
+    pub(super) header: Range<usize>,
+    /// The number of its entries.
+    pub(super) len: u32,
+    /// The number of lists and maps around it.
+    pub(super) depth: usize,
+    /// Those of its keys that are strings.
+    pub(super) keys: &'keys [Key<'a>],
+}
+
+/// A key of a map that is a string.
+#[derive(Clone)]
+pub(super) struct Key<'a> {
+    pub(super) name: &'a [u8],
+    /// The position of the string with its header.
+    pub(super) position: Range<usize>,
+    /// Its value, if that is a string too.
+    pub(super) text: Option<&'a [u8]>,
+}
+
+/// A list or a map whose end has not been reached.
+struct Open {
+    header: Range<usize>,
+    is_map: bool,
+    children: u64,
+    next_child: u64,
+    /// The number of keys that belong to the maps around it.
+    outer_keys: usize,
+}
+
+/// Calls `visit` at the end of each map in the value that `bytes` starts with, unless it is empty.
+pub(super) fn for_each_map<'a>(bytes: &'a [u8], mut visit: impl FnMut(Map<'a, '_>)) {
+    let mut open = Vec::<Open>::new();
+    let mut keys = Vec::<Key<'a>>::new();
+    let mut offset = 0;
+    while let Some(ValueHeader { len, children }) = next_value(&bytes[offset..]) {
+        let position = offset..offset.saturating_add(len);
+        let Some(value) = bytes.get(position.clone()) else { return };
+        offset = position.end;
+        if let Some(parent) = open.last_mut() {
+            if let Some(text) = text_of(value).filter(|_| parent.is_map) {
+                if parent.next_child % 2 == 0 {
+                    keys.push(Key { name: text, position: position.clone(), text: None });
+                } else if let Some(key) = keys.last_mut()
+                    && key.position.end == position.start
+                {
+                    key.text = Some(text);
+                }
+            }
+            parent.next_child += 1;
+        }
+        if children > 0 {
+            open.push(Open {
+                header: position,
+                is_map: matches!(value[0], 0x80..=0x8f | 0xde | 0xdf),
+                children,
+                next_child: 0,
+                outer_keys: keys.len(),
+            });
+        }
+
+        while let Some(ended) = open.pop_if(|last| last.next_child == last.children) {
+            let Open { header, is_map, children, outer_keys, .. } = ended;
+            if is_map {
+                let len = (children / 2) as u32;
+                visit(Map { header, len, depth: open.len(), keys: &keys[outer_keys..] });
+            }
+            keys.truncate(outer_keys);
+        }
+        if open.is_empty() {
+            return;
+        }
+    }
+}
+
+/// Returns the content of `value` if it is a string.
+fn text_of(value: &[u8]) -> Option<&[u8]> {
+    match value[0] {
+        0xa0..=0xbf => value.get(1..),
+        marker @ 0xd9..=0xdb => value.get(1 + (1 << (marker - 0xd9))..),
+        _ => None,
+    }
 }
 
 /// What the header of a value says about its size.
@@ -91,6 +178,8 @@ mod tests {
     use serde::Serialize;
 
     use super::*;
+
+    const MAX_DEPTH: usize = super::MAX_DEPTH as usize;
 
     /// Encodes `depth` nested one-element lists (0x91) around nil (0xc0).
     fn nested_lists(depth: usize) -> Vec<u8> {

@@ -1,5 +1,5 @@
-//! Deserialization that fails on unknown fields, as if every struct had
-//! `#[serde(deny_unknown_fields)]`.
+//! Deserializes a value with rmp-serde, while it refuses unknown fields, limits the depth and
+//! restores the `Some`s that the [marks](super::marks) describe.
 //!
 //! By default, serde skips a field that the type lacks. A member with an old binary would then
 //! apply only part of a newer command, and diverge.
@@ -7,61 +7,125 @@
 //! The crate `serde_ignored` uses the same technique, but cannot be used here. It fails on maps
 //! whose keys are tuples or structs, which MessagePack allows, and it allocates for every key.
 
+use std::any::type_name;
 use std::cell::Cell;
 use std::fmt;
 
-use serde::Deserialize;
 use serde::de::{
-    DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
+    DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess,
+    VariantAccess, Visitor,
 };
 
-/// Deserializes a `T`, and fails if `T` skips any part of the input.
-pub(super) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<T, D::Error> {
-    deserialize_and_inspect(deserializer).0
+use super::depth::{MAX_STATE_DEPTH, TooDeep, max_steps};
+use super::error::CodecError;
+use super::marks::{Encoded, Nil};
+
+/// What happens to a field that the type lacks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum UnknownFields {
+    Refuse,
+    Skip,
 }
 
-/// Like [`deserialize`], but also returns whether `T` has received a byte string without asking for
-/// one. That happens within untagged and internally tagged enums and flattened fields, which serde
-/// buffers before it knows their types.
-pub(super) fn deserialize_and_inspect<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
-    deserializer: D,
-) -> (Result<T, D::Error>, bool) {
-    let seen = Seen::default();
-    let result = T::deserialize(Strict { inner: deserializer, seen: &seen });
-    (result, seen.has_untyped_bytes.get())
+/// A value, and how it was decoded.
+pub(super) struct Decoded<T> {
+    pub(super) value: T,
+    /// Whether a part was read without its type. Serde does that for untagged and internally tagged
+    /// enums and flattened fields, and decodes them from a buffer, where no rule of this module
+    /// applies.
+    pub(super) is_buffered: bool,
+    /// Whether the type has received a byte string without asking for one.
+    pub(super) has_buffered_bytes: bool,
 }
 
-/// Returns whether [`deserialize`] fails at the name of a field or a variant.
-pub(super) fn has_unknown_name<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
-    deserializer: D,
-) -> bool {
-    let seen = Seen::default();
-    T::deserialize(Strict { inner: deserializer, seen: &seen }).is_err()
-        && seen.has_unknown_name.get()
+/// Deserializes a `T`. If `max_depth` is below [`MAX_STATE_DEPTH`], the caller must have checked
+/// the depth of the lists and maps.
+pub(super) fn read<T: DeserializeOwned>(
+    encoded: Encoded<'_>,
+    max_depth: u16,
+    unknown_fields: UnknownFields,
+) -> Result<Decoded<T>, CodecError> {
+    let seen = Seen::new(encoded, max_depth, unknown_fields);
+    let mut deserializer = rmp_serde::Deserializer::from_read_ref(encoded.body);
+    // The decoder fails on reaching this depth.
+    deserializer.set_max_depth(usize::from(MAX_STATE_DEPTH) + 1);
+    let strict = Strict { inner: &mut deserializer, seen: &seen, steps: seen.max_steps };
+    let value = T::deserialize(strict).map_err(|error| seen.explain(error))?;
+    // A type has taken a nil for a scalar, so the later marks went to the wrong nils.
+    if seen.marks.get().is_some_and(|unused| !unused.is_empty()) {
+        return Err(CodecError::Marks);
+    }
+    Ok(Decoded {
+        value,
+        is_buffered: seen.is_buffered.get(),
+        has_buffered_bytes: seen.has_buffered_bytes.get(),
+    })
+}
+
+/// Returns whether `T` reads any value without a type, and keeps all its parts as they are.
+#[inline]
+pub(super) fn keeps_everything<T>() -> bool {
+    type_name::<T>() == type_name::<serde_json::Value>()
 }
 
 /// What the wrappers have seen of the input.
-#[derive(Default)]
 struct Seen<'de> {
+    unknown_fields: UnknownFields,
+    max_steps: u16,
+    /// The marks of the nils that have not been read yet, if the value has marks.
+    marks: Cell<Option<&'de [u8]>>,
     /// The most recently read string. When a struct skips a field, this is the field's name.
     last_string: Cell<&'de str>,
-    has_untyped_bytes: Cell<bool>,
+    is_buffered: Cell<bool>,
+    has_buffered_bytes: Cell<bool>,
     has_unknown_name: Cell<bool>,
 }
 
+impl<'de> Seen<'de> {
+    #[inline]
+    fn new(encoded: Encoded<'de>, max_depth: u16, unknown_fields: UnknownFields) -> Self {
+        Self {
+            unknown_fields,
+            max_steps: max_steps(max_depth),
+            marks: Cell::new(encoded.has_marks().then_some(encoded.marks)),
+            last_string: Cell::new(""),
+            is_buffered: Cell::new(false),
+            has_buffered_bytes: Cell::new(false),
+            has_unknown_name: Cell::new(false),
+        }
+    }
+
+    /// Returns the number of `Some`s around the nil that was just read.
+    #[inline]
+    fn next_mark<E: Error>(&self) -> Result<u8, E> {
+        let Some(marks) = self.marks.get() else { return Ok(0) };
+        let (somes, rest) = marks.split_first().ok_or_else(|| E::custom(CodecError::Marks))?;
+        self.marks.set(Some(rest));
+        Ok(*somes)
+    }
+
+    fn explain(&self, error: rmp_serde::decode::Error) -> CodecError {
+        match error {
+            rmp_serde::decode::Error::DepthLimitExceeded => TooDeep::Levels(MAX_STATE_DEPTH).into(),
+            error if self.has_unknown_name.get() => CodecError::UnknownName(error),
+            error => CodecError::Body(error),
+        }
+    }
+}
+
 /// Wraps a deserializer, or any of the objects that it exchanges with the type being deserialized.
-/// Each wrapper forwards all calls, and wraps their arguments in turn. Only
-/// `deserialize_ignored_any`, with which a type skips a value, is not forwarded.
+/// Each wrapper forwards all calls, and wraps their arguments in turn.
 struct Strict<'a, 'de, T> {
     inner: T,
     seen: &'a Seen<'de>,
+    /// How many more values may be opened. A type such as `struct List(Option<Box<List>>)` would
+    /// otherwise recurse forever on any input but nil.
+    steps: u16,
 }
 
 impl<'a, 'de, T> Strict<'a, 'de, T> {
     const fn wrap<U>(&self, inner: U) -> Strict<'a, 'de, U> {
-        Strict { inner, seen: self.seen }
+        Strict { inner, seen: self.seen, steps: self.steps }
     }
 }
 
@@ -79,7 +143,8 @@ macro_rules! forward_with_visitor {
     )+};
 }
 
-/// Defines methods for scalars. A scalar contains no fields, so its visitor needs no wrapper.
+/// Defines methods for scalars. A scalar is no nil and has no fields, so its visitor needs no
+/// wrapper.
 macro_rules! forward_scalars {
     ($($method:ident)+) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
@@ -91,7 +156,29 @@ macro_rules! forward_scalars {
 impl<'de, D: Deserializer<'de>> Deserializer<'de> for Strict<'_, 'de, D> {
     type Error = D::Error;
 
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, D::Error> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        if !keeps_everything::<V::Value>() {
+            self.seen.is_buffered.set(true);
+        }
+        let visitor = self.wrap(visitor);
+        self.inner.deserialize_any(visitor)
+    }
+
+    /// A unit struct is an empty list, which the visitor receives like a nil. It has no mark.
+    fn deserialize_unit_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, D::Error> {
+        self.inner.deserialize_unit_struct(name, visitor)
+    }
+
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        if self.seen.unknown_fields == UnknownFields::Skip {
+            // The skipped nils have marks too.
+            let visitor = self.wrap(visitor);
+            return self.inner.deserialize_ignored_any(visitor);
+        }
         self.seen.has_unknown_name.set(true);
         Err(Error::custom(format_args!("unknown field `{}`", self.seen.last_string.get())))
     }
@@ -108,19 +195,18 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Strict<'_, 'de, D> {
     }
 
     forward_scalars! {
-        deserialize_bool deserialize_char deserialize_f32 deserialize_f64 deserialize_unit
+        deserialize_bool deserialize_char deserialize_f32 deserialize_f64
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
         deserialize_str deserialize_string deserialize_bytes deserialize_byte_buf
     }
 
     forward_with_visitor! {
-        deserialize_any()
+        deserialize_unit()
         deserialize_option()
         deserialize_seq()
         deserialize_map()
         deserialize_tuple(len: usize)
-        deserialize_unit_struct(name: &'static str)
         deserialize_newtype_struct(name: &'static str)
         deserialize_tuple_struct(name: &'static str, len: usize)
         deserialize_struct(name: &'static str, fields: &'static [&'static str])
@@ -134,9 +220,9 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Strict<'_, 'de, D> {
 
 /// Defines visitor methods that pass on a scalar.
 macro_rules! visit_scalars {
-    ($($method:ident($($value:ident: $type:ty)?))+) => {$(
-        fn $method<E: Error>(self, $($value: $type)?) -> Result<Self::Value, E> {
-            self.inner.$method($($value)?)
+    ($($method:ident($value:ident: $type:ty))+) => {$(
+        fn $method<E: Error>(self, $value: $type) -> Result<Self::Value, E> {
+            self.inner.$method($value)
         }
     )+};
 }
@@ -145,8 +231,10 @@ macro_rules! visit_scalars {
 macro_rules! visit_nested {
     ($($method:ident($source:ident))+) => {$(
         fn $method<S: $source<'de>>(self, source: S) -> Result<Self::Value, S::Error> {
-            let source = self.wrap(source);
-            self.inner.$method(source)
+            let Some(steps) = self.steps.checked_sub(1) else {
+                return Err(Error::custom(TooDeep::Steps(self.seen.max_steps)));
+            };
+            self.inner.$method(Strict { inner: source, seen: self.seen, steps })
         }
     )+};
 }
@@ -165,12 +253,26 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Strict<'_, 'de, V> {
 
     fn visit_borrowed_bytes<E: Error>(self, bytes: &'de [u8]) -> Result<V::Value, E> {
         // The visitor of `deserialize_bytes` is not wrapped, so it does not get here.
-        self.seen.has_untyped_bytes.set(true);
+        self.seen.has_buffered_bytes.set(true);
         self.inner.visit_borrowed_bytes(bytes)
     }
 
+    fn visit_none<E: Error>(self) -> Result<V::Value, E> {
+        match self.seen.next_mark()? {
+            0 => self.inner.visit_none(),
+            somes => self.inner.visit_some(Nil::within(somes - 1)),
+        }
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<V::Value, E> {
+        match self.seen.next_mark()? {
+            0 => self.inner.visit_unit(),
+            somes => self.inner.visit_some(Nil::within(somes - 1)),
+        }
+    }
+
     visit_scalars! {
-        visit_none() visit_unit() visit_bool(value: bool) visit_char(value: char)
+        visit_bool(value: bool) visit_char(value: char)
         visit_f32(value: f32) visit_f64(value: f64)
         visit_i8(value: i8) visit_i16(value: i16) visit_i32(value: i32) visit_i64(value: i64)
         visit_u8(value: u8) visit_u16(value: u16) visit_u32(value: u32) visit_u64(value: u64)
@@ -241,7 +343,7 @@ impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Strict<'a, 'de, A> {
     ) -> Result<(S::Value, Self::Variant), A::Error> {
         let seed = self.wrap(seed);
         let (name, inner) = self.inner.variant_seed(seed)?;
-        Ok((name, Strict { inner, seen: self.seen }))
+        Ok((name, Strict { inner, seen: self.seen, steps: self.steps }))
     }
 }
 
@@ -268,15 +370,14 @@ mod tests {
     use std::collections::BTreeMap;
     use std::net::IpAddr;
 
-    use serde::Serialize;
-    use serde::de::DeserializeOwned;
+    use serde::{Deserialize, Serialize};
 
     use super::*;
 
     fn convert<T: DeserializeOwned>(value: &impl Serialize) -> Result<T, String> {
         let bytes = rmp_serde::to_vec_named(value).unwrap();
-        let mut deserializer = rmp_serde::Deserializer::from_read_ref(&bytes);
-        deserialize(&mut deserializer).map_err(|error| error.to_string())
+        let decoded = read(Encoded::unmarked(&bytes), MAX_STATE_DEPTH, UnknownFields::Refuse);
+        decoded.map(|decoded| decoded.value).map_err(|error| error.to_string())
     }
 
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -336,34 +437,5 @@ mod tests {
         let untyped = serde_json::json!({"list": [1, -2, 0.5, null, true, "text"]});
         let value = (containers(Old { id: 1 }), scalars, address, untyped);
         assert_eq!(convert(&value).as_ref(), Ok(&value));
-    }
-
-    /// Serde buffers the input of these types, and skips fields in that buffer. The book lists
-    /// them as exceptions.
-    #[test]
-    fn cannot_detect_unknown_fields_that_serde_buffers() {
-        #[derive(Deserialize)]
-        struct Flattened {
-            #[serde(flatten)]
-            inner: Old,
-        }
-
-        #[derive(Deserialize)]
-        #[serde(untagged)]
-        enum Untagged {
-            Only(Old),
-        }
-
-        #[derive(Serialize, Deserialize)]
-        #[serde(tag = "type")]
-        enum InternallyTagged<T> {
-            Only(T),
-        }
-
-        let new = New { id: 1, extra: 2 };
-        let Flattened { inner: first } = convert(&new).unwrap();
-        let Untagged::Only(second) = convert(&new).unwrap();
-        let InternallyTagged::Only(third) = convert(&InternallyTagged::Only(new)).unwrap();
-        assert_eq!([first, second, third], [Old { id: 1 }; 3]);
     }
 }

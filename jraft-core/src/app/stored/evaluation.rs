@@ -101,7 +101,8 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         if let Some(sql) = SqlCommand::decode(command) {
             let call = Call { timeout: Some(sql.time_limit), ..command_call(context, writes) };
             return self.record_reply(SQL_CALL_NAME, &call, writes, |_, transaction, buffer| {
-                Ok(encode_reply(buffer, &sql.run::<A::Store>(transaction)?))
+                let result = sql.run::<A::Store>(transaction)?;
+                Ok(encode_reply(buffer, &result, context.protocol_version))
             });
         }
 
@@ -163,7 +164,7 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         let call = command_call(context, writes);
         self.record_reply(call_name(&command), &call, writes, |app, transaction, buffer| {
             let reply = app.apply(transaction, &context.entry, command)?;
-            Ok(encode_reply(buffer, &reply))
+            Ok(encode_reply(buffer, &reply, context.protocol_version))
         })
     }
 

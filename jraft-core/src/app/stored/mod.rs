@@ -197,6 +197,7 @@ impl<A: StoredApp> Application for Stored<A> {
 
 impl<A: StoredApp> CommandRequirements<A::Command> for Stored<A> {
     fn requirements(command: &A::Command) -> Requirements {
-        Requirements { version: A::required_version(command), space: !A::frees_space(command) }
+        let space = !A::frees_space(command);
+        Requirements { space, ..Requirements::version(A::required_version(command)) }
     }
 }

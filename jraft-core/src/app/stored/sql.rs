@@ -166,8 +166,6 @@ fn describe(response: &Result<SqlResponse, Status>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde::de::IgnoredAny;
-
     use super::*;
 
     /// A member decodes the command of a remote client before it submits that.
@@ -176,6 +174,7 @@ mod tests {
         let mut bytes = Vec::new();
         SqlCommand { script: "DROP TABLE t", time_limit: MAX_TIME_LIMIT }.encode_into(&mut bytes);
         assert_eq!(SqlCommand::decode(&bytes).unwrap().script, "DROP TABLE t");
-        assert!(crate::app::codec::decode::<IgnoredAny>(&bytes).is_err());
+        assert!(crate::app::codec::decode::<serde_json::Value>(&bytes).is_err());
+        assert!(decode_reply::<serde::de::IgnoredAny>(&bytes, LogIndex(1)).is_err());
     }
 }

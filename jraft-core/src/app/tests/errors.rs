@@ -24,17 +24,21 @@ use crate::support::{sleep_ms, wait_until};
 const THREE: &str = "a:1::100,b:1::10,c:1::1";
 
 /// Builds nodes whose storage survives a restart. A snapshot compacts all entries that it covers.
-struct Host {
+pub(super) struct Host {
     inner: TestHost,
     disks: Mutex<BTreeMap<String, (SharedLogEngine, MemorySnapshotStorage)>>,
 }
 
 impl Host {
-    fn new() -> Self {
-        Self { inner: TestHost::new(), disks: Mutex::default() }
+    pub(super) fn new() -> Self {
+        Self::on(TestHost::new())
     }
 
-    fn builder(&self, address: &str, conf: &str) -> RaftGroupBuilder {
+    pub(super) fn on(inner: TestHost) -> Self {
+        Self { inner, disks: Mutex::default() }
+    }
+
+    pub(super) fn builder(&self, address: &str, conf: &str) -> RaftGroupBuilder {
         let mut disks = self.disks.lock();
         let (log, snapshots) = disks.entry(address.to_owned()).or_insert_with(|| {
             let log = SharedLogEngine::new(MemoryLogEngine::new());
@@ -251,7 +255,7 @@ fn snapshot_that_loses_data_is_not_published() {
     }
 
     let error = in_virtual_time(second_snapshot_error::<Item>());
-    assert!(error.contains("the state changes when it is encoded and decoded"), "{error}");
+    assert!(error.contains("it loses the field `owner`"), "{error}");
 }
 
 /// Counts commands, but wrongly takes at most `limit` of them in each call.

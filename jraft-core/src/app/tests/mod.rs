@@ -2,6 +2,7 @@
 
 mod errors;
 mod hooks;
+mod values;
 mod waiters;
 
 use std::future::{Future, poll_fn};
@@ -124,7 +125,7 @@ enum Nested {
 }
 
 impl Nested {
-    fn with_depth(depth: usize) -> Self {
+    fn with_depth(depth: u16) -> Self {
         (0..depth).fold(Self::Leaf, |inner, _| Self::Inner(Box::new(inner)))
     }
 }
@@ -233,8 +234,8 @@ fn rejects_unsent_commands_on_shutdown() {
     });
 }
 
-/// An app whose replies do not survive encoding and decoding: `Some(())` becomes `None`, and the
-/// skipped field becomes 0. If the command is `true`, the reply cannot be encoded at all.
+/// An app whose replies have a skipped field, which becomes 0. If the command is `true`, the reply
+/// cannot be encoded at all.
 #[derive(Default, Serialize, Deserialize)]
 struct LossyReplies;
 
@@ -284,8 +285,12 @@ fn reply_is_identical_on_every_member() {
         let follower =
             host.follower_builder("b:1", "a:1,b:1").start_app(LossyReplies).await.unwrap();
         wait_for_leader(&follower, leader.node()).await;
-        let expected =
-            Reply { optional_unit: None, encoded: 1, skipped: 0, should_fail: FailingField(false) };
+        let expected = Reply {
+            optional_unit: Some(()),
+            encoded: 1,
+            skipped: 0,
+            should_fail: FailingField(false),
+        };
         assert_eq!(early_proposal.await.unwrap(), expected);
         for service in [&leader, &follower] {
             assert_eq!(service.handle().propose(false).await.unwrap(), expected, "{service:?}");

@@ -174,7 +174,8 @@ fn validate(
     {
         return Err(Refusal::Final(status.clone()));
     }
-    versions::check_app_version(leader, requirements.version)
+    versions::check_app_version(leader, requirements.version)?;
+    versions::check_marks(leader, requirements.marks)
 }
 
 /// Adds the timestamp and the forward ID to each command. The payloads share one allocation.

@@ -56,8 +56,10 @@ impl Node {
     ///
     /// In a group started with `start_app`, the header that the library adds to each command is
     /// removed, and the library's own control entries are skipped. The command is returned as
-    /// MessagePack; decode it with `rmp_serde::from_slice`. A request that was retried with
-    /// `propose_once` is applied once, but each attempt that reached the log is returned.
+    /// MessagePack; decode it with `rmp_serde::from_slice`. If it contains a value like
+    /// `Some(None)`, an extension with its marks precedes it. A request that was
+    /// retried with `propose_once` is applied once, but each attempt that reached the log is
+    /// returned.
     ///
     /// In a group started with [`start_stored`], the result is always empty, because the log holds
     /// the writes of commands instead of the commands.

@@ -32,7 +32,8 @@ impl LoopThread {
         let handle = runtime.handle().clone();
         let stop = Arc::new(Notify::new());
         let stopped = Arc::clone(&stop);
-        let builder = std::thread::Builder::new().name(format!("jraft-loop-{number}"));
+        // An event loop decodes commands and queries.
+        let builder = application_thread(&format!("jraft-loop-{number}"));
         builder.spawn(move || runtime.block_on(stopped.notified()))?;
         let pool = match Pool::start(log) {
             Ok(pool) => pool,

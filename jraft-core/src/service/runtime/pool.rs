@@ -30,9 +30,10 @@ const MANY_THREADS: usize = 16;
 const LONG_WAIT: Duration = Duration::from_millis(10);
 /// A thread exits after this long without a task, unless it is the only idle one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The stack of a main thread on Linux, which C libraries expect. Within its default limits, SQLite
-/// can overflow the 2 MiB that Rust gives a thread.
-const STACK_BYTES: usize = 8 << 20;
+/// Within its default limits, SQLite can overflow the 2 MiB that Rust gives a thread. In a debug
+/// build, decoding the deepest state of an `App` can take more than 8 MiB. Only the
+/// pages that are used take memory.
+const STACK_BYTES: usize = if usize::BITS < 64 { 16 << 20 } else { 64 << 20 };
 
 /// Prepares a thread that runs the application's code.
 pub(super) fn application_thread(name: &str) -> thread::Builder {
