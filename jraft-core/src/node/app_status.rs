@@ -20,6 +20,8 @@ pub(crate) enum AppPart {
     Migration,
     OnTime,
     WakeAt,
+    /// The encoding of the state of an `App`.
+    Snapshot,
     /// The leader has found members with other replies or entries, or cannot compare the states.
     Replies,
     Entries,
@@ -30,7 +32,7 @@ impl AppPart {
     const fn problem_kind(self) -> ProblemKind {
         match self {
             Self::Migration => ProblemKind::MigrationFailed,
-            Self::OnTime | Self::WakeAt => ProblemKind::AppFailure,
+            Self::OnTime | Self::WakeAt | Self::Snapshot => ProblemKind::AppFailure,
             Self::Replies => ProblemKind::RepliesDiffer,
             Self::Entries => ProblemKind::Diverged,
             Self::Comparison => ProblemKind::NotComparable,

@@ -299,7 +299,7 @@ impl App for Unordered {
 }
 
 #[test]
-fn unordered_state_is_not_reported_as_diverged() {
+fn order_of_hash_map_does_not_count() {
     in_virtual_time(async {
         let host = TestHost::new();
         let members = start_three::<Unordered>(&host).await;
@@ -309,11 +309,7 @@ fn unordered_state_is_not_reported_as_diverged() {
         let cli = CliService::new(&host.runtime);
         let conf = "a:1,b:1,c:1".parse().unwrap();
         let check = cli.check_hash(&"g".parse().unwrap(), &conf).await.unwrap();
-        // `states` groups the members by state hash. It is empty because no member reports a hash.
-        assert!(
-            check.states().is_empty() && check.to_string().contains("use `BTreeMap`"),
-            "{check}"
-        );
+        assert!(check.is_consistent(), "{check}");
         host.runtime.shutdown().await.unwrap();
     });
 }
