@@ -69,7 +69,9 @@ impl App for Locks {
     }
 }
 
-async fn start_three<A: App + Default>(host: &TestHost) -> Vec<RaftGroupService<AppHandle<A>>> {
+pub(super) async fn start_three<A: App + Default>(
+    host: &TestHost,
+) -> Vec<RaftGroupService<AppHandle<A>>> {
     let mut members = Vec::new();
     for address in ["a:1", "b:1", "c:1"] {
         // The arguments are the node's own address and the initial configuration.

@@ -1,5 +1,6 @@
 //! Tests of `App` groups in one process: rejections, replies and reentrant calls.
 
+mod divergence;
 mod errors;
 mod hooks;
 mod values;

@@ -174,6 +174,24 @@ async fn start_three_members_with_third_running(
     members
 }
 
+/// Starts three members that have applied a command, and whose states then all differ.
+async fn start_three_without_majority(
+    host: &TestHost,
+) -> (Vec<RaftGroupService<RawHandle>>, [Journal; 3]) {
+    let journals = [(); 3].map(|()| Journal::default());
+    let mut members = Vec::new();
+    for (address, journal) in ["a:1", "b:1", "c:1"].into_iter().zip(&journals) {
+        let machine = Journal(Arc::clone(&journal.0));
+        members.push(host.builder(address, "a:1,b:1,c:1").start_raw(machine).await.unwrap());
+    }
+    members[0].handle().propose("one").await.unwrap();
+    for (count, (member, journal)) in members.iter().zip(&journals).enumerate() {
+        member.handle().read_index().await.unwrap();
+        journal.0.lock().extend(vec!["injected".to_owned(); count]);
+    }
+    (members, journals)
+}
+
 #[test]
 fn hash_check_names_diverged_member() {
     in_virtual_time(async {
@@ -202,10 +220,7 @@ fn hash_check_names_diverged_member() {
 fn divergence_is_reported_until_check_passes() {
     in_virtual_time(async {
         let host = TestHost::new();
-        let journal = Journal::default();
-        let lines = Arc::clone(&journal.0);
-        let members = start_three_members_with_third_running(&host, journal).await;
-        members[0].handle().propose("one").await.unwrap();
+        let (members, journals) = start_three_without_majority(&host).await;
         let cli = CliService::new(&host.runtime);
         let (group, conf) = ("g".parse().unwrap(), "a:1,b:1,c:1".parse().unwrap());
         let wait_for_reporters = |count| {
@@ -219,7 +234,6 @@ fn divergence_is_reported_until_check_passes() {
                 }
             }
         };
-        lines.lock().push("injected".to_owned());
         assert!(cli.check_hash(&group, &conf).await.unwrap().has_diverged());
         wait_for_reporters(1).await;
         let leader = cli.get_leader(&group, &conf).await.unwrap();
@@ -232,7 +246,7 @@ fn divergence_is_reported_until_check_passes() {
             .unwrap();
         // Only the leader reports a divergence, so the report must now come from the new leader.
         wait_for_reporters(1).await;
-        lines.lock().retain(|line| line != "injected");
+        journals.iter().for_each(|journal| journal.0.lock().retain(|line| line != "injected"));
         let passed_check = cli.check_hash(&group, &conf).await.unwrap();
         assert!(passed_check.is_consistent(), "{passed_check}");
         wait_for_reporters(0).await;
@@ -246,11 +260,7 @@ fn divergence_is_reported_until_check_passes() {
 fn empty_member_receives_snapshot_after_divergence() {
     in_virtual_time(async {
         let host = TestHost::new();
-        let journal = Journal::default();
-        let lines = Arc::clone(&journal.0);
-        let mut members = start_three_members_with_third_running(&host, journal).await;
-        members[0].handle().propose("one").await.unwrap();
-        lines.lock().push("injected".to_owned());
+        let (mut members, _) = start_three_without_majority(&host).await;
         let cli = CliService::new(&host.runtime);
         let (group, conf) = ("g".parse().unwrap(), "a:1,b:1,c:1".parse().unwrap());
         let check = cli.check_hash(&group, &conf).await.unwrap();
@@ -271,7 +281,7 @@ fn with_frequent_hash_check(builder: RaftGroupBuilder) -> RaftGroupBuilder {
 }
 
 #[test]
-fn periodic_hash_check_reports_divergence() {
+fn periodic_hash_check_finds_different_initial_state() {
     in_virtual_time(async {
         let host = TestHost::new();
         let (log_tx, log_rx) = std::sync::mpsc::channel();
@@ -289,10 +299,10 @@ fn periodic_hash_check_reports_divergence() {
             }
             host.runtime.env().sleep(Duration::from_millis(20)).await;
         }
-        let mut reports = members.iter().map(|member| member.node().report());
-        let has_diverged =
-            reports.any(|report| report.has_fault(crate::status::ProblemKind::Diverged));
-        assert!(has_diverged, "the leader must report the divergence");
+        while !members[2].node().report().has_fault(crate::status::ProblemKind::Repaired) {
+            host.runtime.env().sleep(Duration::from_millis(20)).await;
+        }
+        assert_eq!(members[2].handle().read(|counter| counter.0).await.unwrap(), 0);
         host.runtime.shutdown().await.unwrap();
     });
 }

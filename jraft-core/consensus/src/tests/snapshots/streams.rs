@@ -55,7 +55,7 @@ fn corrupt_database_is_discarded_only_during_offer() {
     for is_offered in [false, true] {
         let mut node = follower();
         node.step(|state, step| state.on_database_corrupt("page 7".to_owned(), step));
-        node.state.set_repair_offered(true, jraft_spi::env::MonoTime::ZERO);
+        node.state.set_repair_offered(true, MonoTime::ZERO);
         let (effects, _) = node.install(if is_offered { 5 } else { 9 });
         let keeps_it_if_there_is_room = |effect: &Effect| {
             matches!(
@@ -65,7 +65,7 @@ fn corrupt_database_is_discarded_only_during_offer() {
         };
         assert!(effects.iter().any(keeps_it_if_there_is_room), "{effects:?}");
 
-        node.state.set_repair_offered(is_offered);
+        node.state.set_repair_offered(is_offered, MonoTime::ZERO);
         let effects = node.on_event(JOB, SnapshotEvent::ReadyToImport);
         assert_eq!(matches!(effects[..], [Effect::ImportDatabase(JOB)]), is_offered);
     }
