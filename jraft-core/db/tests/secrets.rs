@@ -114,7 +114,7 @@ fn request_ids_of_one_member_share_no_random_bits() {
     let new_id = || u128::from(service.handle().new_request_id());
     let first = new_id();
     let changed_bits = (0..64).fold(0, |bits, _| bits | (new_id() ^ first));
-    // The other bits are the time, the version and the variant.
-    let random_bits = 0x0fff_3fff_ffff_ffff_ffff;
+    // The other bits are the time, a counter, the version and the variant.
+    let random_bits = (1 << 58) - 1;
     assert_eq!(changed_bits & random_bits, random_bits);
 }

@@ -243,6 +243,6 @@ impl Member {
             let purpose = format!("request IDs of {}", self.forwarding.tracker.origin());
             RandomIds::new(self.node.inner().env.rng.stream(&purpose))
         });
-        ids.next(self.estimated_time())
+        ids.next_in_order(self.estimated_time())
     }
 }

@@ -76,8 +76,21 @@ impl RandomIds {
     }
 
     pub(crate) fn next(&self, created_at: GroupTime) -> RequestId {
+        self.id_of(created_at, self.counter.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Like [`Self::next`], with a counter of 16 bits before 58 random ones. The group evicts the
+    /// lowest ID first, which is then the oldest even within one millisecond.
+    pub(crate) fn next_in_order(&self, created_at: GroupTime) -> RequestId {
+        // The variant of the UUID divides the counter.
+        let spread = |count: u16| u128::from(count >> 4) << 64 | u128::from(count & 0xf) << 58;
+        let count = self.counter.fetch_add(1, Ordering::Relaxed);
+        RequestId(self.id_of(created_at, count).0 & !spread(u16::MAX) | spread(count as u16))
+    }
+
+    fn id_of(&self, created_at: GroupTime, count: u64) -> RequestId {
         // Unlike a stream of `Env::rng`, this needs no lock.
-        let input = [self.secret[0], self.secret[1], self.counter.fetch_add(1, Ordering::Relaxed)];
+        let input = [self.secret[0], self.secret[1], count];
         let random = super::owner::secure_hash(input.map(u64::to_be_bytes).as_flattened());
         RequestId::new(created_at, (random >> 64) as u64, random as u16)
     }
