@@ -26,6 +26,7 @@ const VALUE_TYPES: &[&str] = &[
     "smallvec::SmallVec",
     "jraft_spi::message::",
     // Time values, but not the clock.
+    "jraft_spi::env::Boot",
     "jraft_spi::env::MonoTime",
     // The data that the SPI traits exchange.
     "jraft_spi::rpc::RpcError",
@@ -35,6 +36,7 @@ const VALUE_TYPES: &[&str] = &[
     "jraft_spi::storage::RaftMeta",
     "jraft_spi::storage::ReadLimit",
     "jraft_spi::storage::Recovered",
+    "jraft_spi::storage::TimeAtBoot",
     "jraft_spi::snapshot::SnapshotTable",
     "jraft_spi::snapshot::SnapshotUri",
     // Other modules of the Raft core.

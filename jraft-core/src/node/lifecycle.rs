@@ -117,9 +117,7 @@ impl NodeImpl {
         let restore = restore_command(&snapshot, parts.restored_export);
         let options = Arc::new(options);
         env.log = env.log.new(slog::o!("node" => id.to_string()));
-        // The slot identifies this group in commands to the log worker, which groups can share.
-        let slot = opened.slot;
-        let reader = opened.reader;
+        let OpenedGroup { slot, reader, recovered, .. } = opened;
         let storage = NodeStorage {
             log,
             slot,
@@ -130,7 +128,7 @@ impl NodeImpl {
             file_service: parts.files,
             transfers: Default::default(),
         };
-        let state = RecoveredState { meta, recovered: opened.recovered, initial_conf, snapshot };
+        let state = RecoveredState { meta, recovered, initial_conf, snapshot };
         let setup = Setup {
             app_version: parts.app_version,
             start_method,

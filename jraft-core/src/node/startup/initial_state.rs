@@ -50,9 +50,9 @@ impl InitialState<'_> {
         // A node that has never taken part in an election may found the group with this binary.
         let is_new = !self.has_entries && (self.stored.is_none() || self.term == Term::ZERO);
         if is_new {
-            let save;
-            (machine, save) =
+            let (returned, save) =
                 call_in_pool(self.env, machine, |machine| Ok(machine.export())).await?;
+            machine = returned;
             let result = match save {
                 Ok(None) => Ok(()),
                 Ok(Some(save)) => self.snapshots.save_initial_state(save).await,
