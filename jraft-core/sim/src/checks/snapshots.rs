@@ -20,6 +20,12 @@ pub struct Snapshots;
 impl Check for Snapshots {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
+            Observation::Publishes { node, last, is_from_leader, .. } if last.id == LogId::NONE => {
+                check_initial_state(*node, *is_from_leader, facts)
+            }
+            Observation::LoadsSnapshot { node, last, .. } if *last == LogId::NONE => {
+                check_initial_state(*node, /* is_from_leader */ false, facts)
+            }
             Observation::Publishes { node, last, state_hash, is_from_leader } => {
                 check_contents(*node, last.id, *state_hash, facts)?;
                 check_against_disk(*node, last, *is_from_leader, facts)
@@ -49,6 +55,14 @@ impl Check for Snapshots {
             _ => Ok(()),
         }
     }
+}
+
+/// Checks that a node saves or loads only its own initial state, and only before its first entry.
+fn check_initial_state(node: usize, is_from_leader: bool, facts: &Facts) -> Verdict {
+    if is_from_leader || facts.nodes[node].applied.0 > 0 {
+        return Err(format!("snapshot_content: node {node} has returned to an initial state"));
+    }
+    Ok(())
 }
 
 fn check_contents(node: usize, last: LogId, state_hash: u64, facts: &Facts) -> Verdict {
