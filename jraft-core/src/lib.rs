@@ -301,6 +301,7 @@ pub mod task {
 pub mod sim {
     pub use crate::app::{
         StandaloneApp, command_error_in, decode_replicated, encode_command, required_version,
+        without_marks,
     };
     pub use crate::command::{
         ClientInterceptor, ProposalCallback, RawHandle, RawProposal, apply_standalone, state_hash,

@@ -1,12 +1,14 @@
 //! Builds the runtime of a simulated process from its environment, its transport and its disk.
 //!
 //! A group's `world`, its restore phase and the world of a `cluster` all start their processes
-//! here, as does `life_cycle`. They differ in what they run and in what they observe.
+//! here, as do `life_cycle` and `divergence`. They differ in what they run and in what they observe.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_core::env::{Env, Spawner};
+use futures_util::FutureExt;
+use jraft_core::env::{BoxFuture, Env, SpawnTarget, Spawner};
 use jraft_core::internal::RuntimeBuilderExt;
 use jraft_core::{Runtime, RuntimeBuilder};
 use jraft_spi::rpc::RaftRpcFactory;
@@ -189,5 +191,23 @@ impl Host<'_> {
             .env(env)
             .options(options)
             .disk(Arc::new(self.disk.current_handle()))
+    }
+}
+
+/// Lets the tasks of a process use a real database, which reads the clock.
+pub(crate) struct WithDatabase;
+
+impl Wrappers for WithDatabase {
+    fn spawner(&self, inner: Arc<dyn Spawner>) -> Arc<dyn Spawner> {
+        Arc::new(ExemptSpawner(inner))
+    }
+}
+
+struct ExemptSpawner(Arc<dyn Spawner>);
+
+impl Spawner for ExemptSpawner {
+    fn spawn(&self, name: &'static str, target: &SpawnTarget, mut task: BoxFuture<'static, ()>) {
+        let task = poll_fn(move |context| jraft_tripwire::exempt(|| task.poll_unpin(context)));
+        self.0.spawn(name, target, task.boxed());
     }
 }

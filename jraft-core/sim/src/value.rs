@@ -33,7 +33,8 @@ impl Value {
     ///
     /// Returns the decoder's message if `bytes` is not valid MessagePack.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
-        rmp_serde::from_slice(bytes).map_err(|error| error.to_string())
+        rmp_serde::from_slice(jraft_core::sim::without_marks(bytes))
+            .map_err(|error| error.to_string())
     }
 
     /// Returns a hash that is stable across runs.

@@ -209,3 +209,22 @@ fn advances_time_to_wakeups() {
         assert!(message.starts_with(prefix), "{message}");
     }
 }
+
+#[test]
+fn nested_options_are_no_bug() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Profile(Option<Option<u64>>);
+
+    impl App for Profile {
+        type Command = Option<Option<u64>>;
+        type Reply = Option<Option<u64>>;
+
+        fn apply(&mut self, update: Self::Command) -> Self::Reply {
+            std::mem::replace(&mut self.0, update)
+        }
+    }
+
+    Sim::new(Profile::default, |rng| rng.choose(&[None, Some(None), Some(Some(1))]))
+        .seeds(1..4)
+        .run();
+}

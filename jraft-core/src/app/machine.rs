@@ -26,6 +26,8 @@ pub(super) struct AppMachine<A: App> {
     reply_shapes: Shapes,
     /// Has the protocol version that the applied log records.
     status: Arc<AppStatus>,
+    /// Whether no command or snapshot has changed the state yet.
+    is_initial: bool,
 }
 
 impl<A: App> AppMachine<A> {
@@ -33,7 +35,16 @@ impl<A: App> AppMachine<A> {
     pub(super) fn new(app: A, status: Arc<AppStatus>) -> (Self, State<A>) {
         let state = State::new(app);
         let reply_shapes = Shapes::default();
-        (Self { state: state.clone(), reply_buffer: BytesMut::new(), reply_shapes, status }, state)
+        (
+            Self {
+                state: state.clone(),
+                reply_buffer: BytesMut::new(),
+                reply_shapes,
+                status,
+                is_initial: true,
+            },
+            state,
+        )
     }
 
     /// Returns the background work that encodes the state of `capture`, for the current protocol
@@ -43,7 +54,9 @@ impl<A: App> AppMachine<A> {
         capture: impl FnOnce() -> Result<CapturedState<A>, ApplyError> + Send + 'static,
     ) -> Box<dyn FnOnce() -> Result<Vec<u8>, ApplyError> + Send> {
         let status = Arc::clone(&self.status);
-        let protocol_version = status.protocol_version();
+        // The initial state is stored before any version is known, and only for this member.
+        let protocol_version =
+            if self.is_initial { PROTOCOL_VERSION } else { status.protocol_version() };
         Box::new(move || {
             let encoded = capture().and_then(|state| state.into_bytes(protocol_version));
             let describe = |error| format!("snapshots fail, so the log is not compacted: {error}");
@@ -56,9 +69,11 @@ impl<A: App> AppMachine<A> {
 impl<A: App> StateMachine for AppMachine<A> {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         let mut app = self.state.lock();
+        self.is_initial = false;
         let protocol_version = self.status.protocol_version();
         for mut entry in entries {
-            let reply = app.apply(&entry.apply_context(), decode_committed(entry.data())?);
+            let command = decode_committed(entry.data(), protocol_version)?;
+            let reply = app.apply(&entry.apply_context(), command);
             // A reply without a digest cannot be encoded either, so nobody gets it.
             entry.set_reply_digest(self.reply_shapes.digest(&reply).unwrap_or_default());
             if entry.needs_reply() {
@@ -85,6 +100,7 @@ impl<A: App> StateMachine for AppMachine<A> {
     /// Replaces the state. Readers see either the old state or the new one.
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         let state = snapshot.decode_app(decode_state)?;
+        self.is_initial = false;
         self.state.lock().restore(state);
         Ok(())
     }
@@ -92,6 +108,7 @@ impl<A: App> StateMachine for AppMachine<A> {
 
 impl<A: App> ForwardingStateMachine for AppMachine<A> {
     fn on_time(&mut self, context: &ApplyContext) {
+        self.is_initial = false;
         self.state.lock().on_time(context);
     }
 

@@ -96,7 +96,8 @@ mod small {
 
     #[test]
     fn diverged_states() {
-        assert_holds(bounds(voters(3), 2, 3).allow(3, AcceptVerdict).allow(1, DiscardDatabase));
+        assert_holds(bounds(voters(3), 2, 3).allow(1, AcceptVerdict).allow(1, DiscardDatabase));
+        assert_holds(Bounds::new(voters(3), 3, 3).allow(3, AcceptVerdict).allow(1, StepDown));
     }
 
     #[test]
@@ -240,7 +241,7 @@ mod violations {
     #[test]
     fn verdict_of_deposed_leader_halts_all_members() {
         let group = Group { accepts_old_verdicts: true, ..voters(3) };
-        let bounds = Bounds::new(group, 2, 2).allow(3, AcceptVerdict);
+        let bounds = Bounds::new(group, 2, 2).allow(3, AcceptVerdict).allow(1, StepDown);
         assert_violates(Guarantee::KeepsReference, bounds);
     }
 

@@ -14,6 +14,7 @@ fn new_group() -> Group {
     let mut options = NodeOptions::default();
     options.snapshot_interval_secs = 0;
     let mut group = Group::bootstrapped(3, options);
+    (0..3).for_each(|i| group.step(i, |state, _| state.snapshots.supported = true));
     group.propose(0, /* count */ 3);
     run(&mut group, 1000);
     group

@@ -1,15 +1,13 @@
 //! The machines, the operator's host and the network of one run.
 
-use std::future::poll_fn;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::future::join;
 use jraft_cluster::placement::Settings;
 use jraft_cluster::{BoxError, Cluster, ClusterClient, Error, Sharded};
-use jraft_core::env::{BoxFuture, Env, SpawnTarget, Spawner};
+use jraft_core::env::{BoxFuture, Env, Spawner};
 use jraft_core::{LogId, NodeOptions, Runtime};
 use jraft_spi::rpc::RaftRpcFactory;
 use jraft_storage::sim_disk::SimDisk;
@@ -22,7 +20,7 @@ use super::histories::Histories;
 use super::observer::Observer;
 use super::outages::Outages;
 pub(super) use crate::process::address;
-use crate::process::{Site, Wrappers, options_with_short_log};
+use crate::process::{Site, WithDatabase, Wrappers, options_with_short_log};
 use crate::rng::SimRng;
 
 /// The number of addresses for machines. It is also the index of the operator's host.
@@ -384,20 +382,10 @@ struct MachineWrappers<'a> {
 
 impl Wrappers for MachineWrappers<'_> {
     fn spawner(&self, inner: Arc<dyn Spawner>) -> Arc<dyn Spawner> {
-        Arc::new(ExemptSpawner(inner))
+        WithDatabase.spawner(inner)
     }
 
     fn transport(&self, inner: Arc<dyn RaftRpcFactory>, _: &Env) -> Arc<dyn RaftRpcFactory> {
         self.histories.observe_transport(self.machine, inner)
-    }
-}
-
-/// Lets tasks use a real database, which reads the clock.
-struct ExemptSpawner(Arc<dyn Spawner>);
-
-impl Spawner for ExemptSpawner {
-    fn spawn(&self, name: &'static str, target: &SpawnTarget, mut task: BoxFuture<'static, ()>) {
-        let task = poll_fn(move |context| jraft_tripwire::exempt(|| task.poll_unpin(context)));
-        self.0.spawn(name, target, task.boxed());
     }
 }

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use tokio::sync::Notify;
 
 use super::programs::{Binary, Contents, Fees, Flaw, Ledger, Receipt, contents_of_database};
-use crate::process::{Site, address, options_with_short_log};
+use crate::process::{Site, WithDatabase, address, options_with_short_log};
 use crate::rng::SimRng;
 
 pub(super) const TICK: Duration = Duration::from_millis(100);
@@ -87,6 +87,7 @@ pub(super) struct World {
 impl World {
     /// Creates `size` hosts, none of which runs.
     pub(super) fn new(kind: Kind, size: usize, seed: u64) -> Self {
+        jraft_tripwire::seed_hash_maps(seed);
         let mut rng = SimRng::new(seed, "divergence");
         let site = Site::new(seed, size, &mut rng);
         let mut new_host = || Host {
@@ -133,7 +134,8 @@ impl World {
         let peers: Vec<String> = self.all().map(|host| address(host).to_string()).collect();
         let limit = Arc::clone(&self.version_limit);
         let host = &mut self.hosts[index];
-        let runtime = self.site.start(index, &host.disk, options_with_short_log().runtime, &());
+        let runtime =
+            self.site.start(index, &host.disk, options_with_short_log().runtime, &WithDatabase);
         let mut builder = RaftGroupService::builder("fees", &peers[index])
             .initial_conf(peers.join(","))
             .runtime(&runtime)

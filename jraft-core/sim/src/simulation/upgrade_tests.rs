@@ -138,7 +138,7 @@ fn detects_new_field_without_new_version() {
 }
 
 #[test]
-fn detects_divergence_if_old_version_ignores_new_field() {
+fn detects_new_field_next_to_flattened_field() {
     /// Serde ignores unknown fields next to a flattened field.
     #[derive(Serialize, Deserialize)]
     enum LenientCommand {
@@ -177,7 +177,7 @@ fn detects_divergence_if_old_version_ignores_new_field() {
         new_account,
         add_command,
     ));
-    assert!(violation.starts_with("state divergence: "), "{violation}");
+    assert!(violation.contains("`points`"), "{violation}");
 }
 
 #[test]

@@ -13,10 +13,10 @@ use super::outline::Outline;
 use super::profile::Profile;
 use super::round_trip::{Form, choose_form};
 use super::shape::check_depth_and_length;
-use super::strict::Decoded;
+use super::strict::{Decoded, UnknownFields, read};
 use super::writer::{ByteLists, Depth, write};
 use crate::app::Application;
-use crate::command::{MarkUse, Requirements};
+use crate::command::{MARKS_SINCE, MarkUse, Requirements};
 
 /// Decodes a command. Fails if it is nested too deeply, has an unknown field or is followed by
 /// extra bytes.
@@ -31,9 +31,20 @@ fn decode_parts<T: Serialize + DeserializeOwned>(
     decode_all_fields(encoded, MAX_DEPTH)
 }
 
-/// Decodes the command of a committed entry.
-pub(crate) fn decode_committed<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    decode(bytes).map_err(|error| format!("cannot decode the command: {error}"))
+/// Decodes the command of an entry at which the log records `protocol_version`.
+///
+/// Older builds have ignored the unknown fields that serde buffers. Their entries keep that meaning.
+pub(crate) fn decode_committed<T: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+    protocol_version: u32,
+) -> Result<T, String> {
+    let decode_as_older_builds = || {
+        check_depth_and_length(bytes)?;
+        Ok(read(Encoded::unmarked(bytes), MAX_DEPTH, UnknownFields::Refuse)?.value)
+    };
+    let result =
+        if protocol_version < MARKS_SINCE { decode_as_older_builds() } else { decode(bytes) };
+    result.map_err(|error| format!("cannot decode the command: {error}"))
 }
 
 /// Decodes a command, or a state without its version. Does not detect the unknown fields that serde
@@ -41,8 +52,13 @@ pub(crate) fn decode_committed<T: Serialize + DeserializeOwned>(bytes: &[u8]) ->
 #[cfg(feature = "sim")]
 pub(crate) fn decode_without_serialize<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     use super::depth::MAX_STATE_DEPTH;
-    use super::strict::{UnknownFields, read};
     Ok(read(Encoded::parse(bytes), MAX_STATE_DEPTH, UnknownFields::Refuse)?.value)
+}
+
+/// Returns the MessagePack of an encoded value, in which every `Some(None)` is a `None`.
+#[cfg(feature = "sim")]
+pub fn without_marks(bytes: &[u8]) -> &[u8] {
+    Encoded::parse(bytes).body
 }
 
 /// Returns what the leader must check before it appends `command`, whose encoding is `bytes`.
@@ -140,5 +156,23 @@ impl io::Write for LimitedOutput<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entry_of_older_build_keeps_its_meaning() {
+        #[derive(Debug, PartialEq, Serialize, serde::Deserialize)]
+        #[serde(tag = "type")]
+        enum Command {
+            Add { amount: u8 },
+        }
+        let entry = serde_json::json!({"type": "Add", "amount": 1, "dropped": 2});
+        let entry = rmp_serde::to_vec(&entry).unwrap();
+        assert_eq!(decode_committed(&entry, MARKS_SINCE - 1), Ok(Command::Add { amount: 1 }));
+        assert!(decode_committed::<Command>(&entry, MARKS_SINCE).unwrap_err().contains("dropped"));
     }
 }

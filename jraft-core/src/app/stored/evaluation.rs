@@ -9,6 +9,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
 use jraft_spi::snapshot::sha256;
 use jraft_spi::storage::is_disk_full;
 use jraft_spi::{RaftError, Status};
@@ -160,7 +161,9 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         command: &[u8],
         writes: &mut Vec<u8>,
     ) -> io::Result<Result<Bytes, Failure>> {
-        let command = match catch_panic("apply", || decode_committed::<A::Command>(command)) {
+        let command = match catch_panic("apply", || {
+            decode_committed::<A::Command>(command, PROTOCOL_VERSION)
+        }) {
             Ok(Ok(command)) => command,
             Ok(Err(message)) => return Ok(Err(Failure::new(message, /* is_aborted */ false))),
             Err(panic) => return Ok(Err(Failure::new(panic, /* is_aborted */ false))),

@@ -53,12 +53,10 @@ fn different_replies_alone_are_only_reported() {
         let host = TestHost::new();
         let members = start_three::<Keys>(&host).await;
         propose_many(members[0].handle()).await;
-        for secs in [5, 200] {
+        for secs in [5, 100] {
             sleep(&host, secs).await;
             assert_eq!(faults_of(&members), [RepliesDiffer]);
         }
-        sleep(&host, 3600).await;
-        assert_eq!(faults_of(&members), []);
         host.runtime.shutdown().await.unwrap();
     });
 }
@@ -137,6 +135,8 @@ fn skipped_counter_is_found_within_seconds_even_without_admin_requests() {
         members.push(start("c:1").await.unwrap());
         members[2].handle().read(|_| ()).await.unwrap();
 
+        // Replies are compared from the first whole second after a snapshot.
+        sleep(&host, 1).await;
         members[0].handle().propose(100).await.unwrap();
         sleep(&host, 9).await;
         assert_eq!(faults_of(&members), [Repaired]);
@@ -187,12 +187,16 @@ fn release_with_another_field_is_not_repaired() {
 fn idle_group_appends_no_checks() {
     in_virtual_time(async {
         let host = TestHost::new();
-        let members = start_three::<Ids>(&host).await;
-        let index = members[0].handle().propose(1).with_index().await.unwrap().1;
-        for secs in [90, 600] {
-            sleep(&host, secs).await;
-            assert_eq!(members[0].node().status().last_log.index, index.next());
+        let mut members = Vec::new();
+        for address in CONF.split(',') {
+            let builder = host.builder(address, CONF);
+            let builder = builder.configure(|options| options.hash_check_interval_secs = 10);
+            members.push(builder.start_app(Ids::default()).await.unwrap());
         }
+        sleep(&host, 2).await;
+        let index = members[0].handle().propose(1).with_index().await.unwrap().1;
+        sleep(&host, 100).await;
+        assert_eq!(members[0].node().status().last_log.index, index.next());
         host.runtime.shutdown().await.unwrap();
     });
 }

@@ -17,6 +17,7 @@ use crate::app::codec::tests::samples;
 use crate::app::{App, AppHandle};
 use crate::client::{Api, Client, GroupClient};
 use crate::error::Error;
+use crate::memory::MemorySnapshotStorage;
 use crate::service::{RaftGroupBuilder, RaftGroupService};
 use crate::support::{faults, in_memory_runtime, in_real_time, runtime, sleep_ms, wait_until};
 
@@ -303,5 +304,16 @@ fn state_at_the_depth_limit_loads_and_a_deeper_one_is_reported() {
             }
             service.shutdown().await.unwrap();
         }
+    });
+}
+
+#[test]
+fn initial_state_may_need_marks() {
+    in_virtual_time(async {
+        let host = TestHost::new();
+        let builder = host.builder("a:1", THREE).snapshot_storage(MemorySnapshotStorage::new());
+        let service = builder.start_app(Echo(vec![Some(())])).await.unwrap();
+        assert!(!service.node().report().has_fault(ProblemKind::AppFailure));
+        host.runtime.shutdown().await.unwrap();
     });
 }

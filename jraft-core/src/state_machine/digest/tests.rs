@@ -25,7 +25,10 @@ enum Tagged {
 #[test]
 fn digests_are_stable() {
     let value = (json!({"list": [1, -2, 0.5, null, true, "some text"]}), BTreeSet::from([7_u8]));
-    assert_eq!(digest((value, Tagged::Full { count: 1 }, Ok::<_, ()>(Some(())))), 0);
+    assert_eq!(
+        digest((value, Tagged::Full { count: 1 }, Ok::<_, ()>(Some(())))),
+        6_972_890_111_129_417_976
+    );
 }
 
 #[test]

@@ -51,6 +51,7 @@ impl State {
 
         disk.term = disk.log.last_term();
         disk.voted_for = None;
+        disk.has_diverged = false;
         disk.forced_conf = None;
         disk.history = disk.log.last_conf().history;
         let mut next = self.started_after_loss(member, disk);
