@@ -167,6 +167,10 @@ impl<S: Store> Store for SimStore<S> {
         self.call(|store| store.replay(transaction, writes))
     }
 
+    fn replay_as_reference(&self, transaction: &S::Transaction, writes: &[u8]) -> io::Result<()> {
+        self.call(|store| store.replay_as_reference(transaction, writes))
+    }
+
     fn commit(&self, transaction: S::Transaction, header: &[u8]) -> io::Result<()> {
         self.call(|store| store.commit(transaction, header))?;
         self.append_image()

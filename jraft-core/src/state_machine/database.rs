@@ -194,4 +194,7 @@ pub struct EntryWrites {
     pub position: Position,
     /// The writes, which are not empty.
     pub writes: Bytes,
+    /// Whether this member's result counts even if it has other values than the evaluation, because
+    /// the member is the leader or restores a backup.
+    pub is_reference: bool,
 }

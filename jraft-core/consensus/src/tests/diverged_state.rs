@@ -3,7 +3,7 @@
 
 use jraft_spi::{LogIndex, NodeOptions, ProblemKind, RaftError, Status};
 
-use super::handovers::{report, run};
+use super::handovers::report;
 use super::support::Group;
 use crate::effect::{RepairStep, SnapshotEvent};
 use crate::event::Event;
@@ -13,11 +13,22 @@ use crate::recovery::diverged_state::Evidence;
 fn new_group() -> Group {
     let mut options = NodeOptions::default();
     options.snapshot_interval_secs = 0;
-    let mut group = Group::bootstrapped(3, options);
-    (0..3).for_each(|i| group.step(i, |state, _| state.snapshots.supported = true));
+    let mut group = Group::with_options(3, options);
+    group.enable_snapshots();
+    group.elect(0);
     group.propose(0, /* count */ 3);
     run(&mut group, 1000);
     group
+}
+
+/// Runs the leader's timers and all snapshot jobs.
+fn run(group: &mut Group, millis: u64) {
+    for _ in 0..millis / 100 {
+        super::handovers::run(group, 100);
+        while (0..3).any(|i| group.is_up(i) && group.finish_snapshot_operation(i)) {
+            group.settle();
+        }
+    }
 }
 
 fn send(group: &mut Group, i: usize, event: Event) {
@@ -56,7 +67,7 @@ fn repair_waits_for_copy_of_old_state() {
     assert_eq!(installed(&group, 1), LogIndex::ZERO);
     assert!(group.members[1].repair_steps.is_empty(), "the next copy must wait");
 
-    run(&mut group, 10_000);
+    run(&mut group, 11_000);
     end_copy(&mut group, 1, Ok(()));
     run(&mut group, 3000);
     assert!(installed(&group, 1) > committed, "an idle leader must append an entry to save");
@@ -76,7 +87,7 @@ fn each_repair_delays_the_next_for_longer() {
         end_copy(&mut group, 1, Ok(()));
         let mut minutes = 0;
         run(&mut group, 10_000);
-        while installed(&group, 1) == before {
+        while installed(&group, 1) == before && minutes < 10 {
             run(&mut group, 60_000);
             minutes += 1;
         }

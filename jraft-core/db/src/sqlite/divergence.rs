@@ -73,8 +73,7 @@ fn diverged(sql: &str, result: &str) -> io::Error {
     let sql = redact(sql);
     let message = format!(
         "the statement `{sql:.300}` has another result than on the leader ({result}); the data, \
-         an SQL function or the version of SQLite differs. If the other followers have halted \
-         too, the leader is the one that differs. See docs/tasks/divergence.md#state-divergence"
+         an SQL function or the version of SQLite differs"
     );
     io::Error::new(io::ErrorKind::InvalidInput, Divergence(message))
 }

@@ -250,6 +250,7 @@ use self::divergence::reserve_kind;
 use self::errors::{corruption, is_corruption, retry_if_transient};
 pub use self::files::{FileOptions, backup_to_file, file_to_backup};
 pub use self::query::Query;
+use self::recording::OtherValues;
 pub use self::statement::{MappedRows, Rows, Statement};
 pub use self::transaction::Transaction;
 pub use self::view::View;
@@ -375,6 +376,21 @@ impl fmt::Debug for Sqlite {
     }
 }
 
+impl Sqlite {
+    fn replay_with(
+        &self,
+        transaction: &Transaction,
+        writes: &[u8],
+        other_values: OtherValues,
+    ) -> io::Result<()> {
+        let writer = transaction.writer();
+        let result = writer.unless_bad_page(writer.replay(writes, other_values));
+        let Err(error) = result else { return Ok(()) };
+        let error = self.database()?.on_failed_replay(transaction, error);
+        Err(retry_if_transient(reserve_kind(error)))
+    }
+}
+
 impl Store for Sqlite {
     type Transaction = Transaction;
     type View = View;
@@ -433,10 +449,11 @@ impl Store for Sqlite {
     }
 
     fn replay(&self, transaction: &Transaction, writes: &[u8]) -> io::Result<()> {
-        let writer = transaction.writer();
-        let Err(error) = writer.unless_bad_page(writer.replay(writes)) else { return Ok(()) };
-        let error = self.database()?.on_failed_replay(transaction, error);
-        Err(retry_if_transient(reserve_kind(error)))
+        self.replay_with(transaction, writes, OtherValues::Fail)
+    }
+
+    fn replay_as_reference(&self, transaction: &Transaction, writes: &[u8]) -> io::Result<()> {
+        self.replay_with(transaction, writes, OtherValues::Keep)
     }
 
     fn commit(&self, transaction: Transaction, header: &[u8]) -> io::Result<()> {

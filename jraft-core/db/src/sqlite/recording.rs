@@ -226,30 +226,44 @@ impl Encoder {
     }
 }
 
+/// What a replay does if a statement stores other values than the digest in the recording says.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OtherValues {
+    Fail,
+    Keep,
+}
+
 impl Writer {
     /// Makes the changes of `writes`, unless they are the next retained ones.
-    pub(super) fn replay(&self, writes: &[u8]) -> io::Result<()> {
+    pub(super) fn replay(&self, writes: &[u8], other_values: OtherValues) -> io::Result<()> {
         if self.retained.borrow_mut().try_claim(writes) {
             return Ok(());
         }
         self.discard_unclaimed()?;
-        self.execute_recording(writes)
+        self.execute_recording(writes, other_values)
     }
 
     /// Undoes the retained changes that the current transaction has not claimed.
     pub(super) fn discard_unclaimed(&self) -> io::Result<()> {
         let Some(claimed) = self.retained.borrow_mut().take_claimed_prefix() else { return Ok(()) };
         self.reset().inspect_err(|_| self.abort()).map_err(io_error)?;
-        claimed.iter().try_for_each(|writes| self.execute_recording(writes))
+        // This member has evaluated them itself.
+        claimed.iter().try_for_each(|writes| self.execute_recording(writes, OtherValues::Keep))
     }
 
-    fn execute_recording(&self, writes: &[u8]) -> io::Result<()> {
+    fn execute_recording(&self, writes: &[u8], other_values: OtherValues) -> io::Result<()> {
         self.retained.borrow_mut().mark_other_changes();
-        self.rules.replaying(|| decode_and_execute(self, writes)).inspect_err(|_| self.abort())
+        self.rules
+            .replaying(|| decode_and_execute(self, writes, other_values))
+            .inspect_err(|_| self.abort())
     }
 }
 
-fn decode_and_execute(writer: &Writer, mut input: &[u8]) -> io::Result<()> {
+fn decode_and_execute(
+    writer: &Writer,
+    mut input: &[u8],
+    other_values: OtherValues,
+) -> io::Result<()> {
     if input.is_empty() {
         return Ok(());
     }
@@ -269,6 +283,7 @@ fn decode_and_execute(writer: &Writer, mut input: &[u8]) -> io::Result<()> {
 
     let mut replay = Replay {
         writer,
+        other_values,
         input,
         kind,
         statements: Vec::new(),
@@ -292,6 +307,7 @@ struct Replay<'a> {
     writer: &'a Writer,
     input: &'a [u8],
     kind: CallKind,
+    other_values: OtherValues,
     /// The SQL of the writes so far, by number.
     statements: Vec<&'a str>,
     /// The SQL of the last write.
@@ -360,6 +376,12 @@ impl<'a> Replay<'a> {
         let result = result.and_then(|()| skip_rows(&mut rows));
         match writer.end_write(&result).map_err(|error| failed(writer, sql, error))? {
             Some(actual) if actual == expected => Ok(()),
+            Some(actual)
+                if self.other_values == OtherValues::Keep
+                    && expected == (Outcome { digest: expected.digest, ..actual }) =>
+            {
+                Ok(())
+            }
             Some(actual) if actual.is_success || !expected.is_success => {
                 Err(other_outcome(sql, expected, actual))
             }

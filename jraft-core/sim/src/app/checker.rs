@@ -352,7 +352,8 @@ impl AppChecker {
         let key = StepKey { index: entry.context.id.index, is_batch: true };
         let time = entry.context.time;
         let database = database_of(app)?;
-        exempt(|| database.replay(&[entry]))
+        // A test must notice other values on the leader too.
+        exempt(|| database.replay(&[EntryWrites { is_reference: false, ..entry }]))
             .map_err(|error| format!("state machine error: {error}"))?;
         let state = check_state(app)?;
 

@@ -33,11 +33,9 @@ impl World {
         (self.current_leader() + 1) % self.hosts.len()
     }
 
-    /// Has `host` compute other fees for a moment.
+    /// Has `host` compute another fee for the next number.
     fn diverge_once(&self, host: usize) {
-        self.set_flaw(host, Flaw::OtherFee);
-        self.run_for(1);
-        self.set_flaw(host, Flaw::None);
+        self.set_flaw(host, Flaw::OtherFeeFor(self.seen.lock().last_number + 1));
     }
 
     fn repaired_hosts(&self) -> Vec<usize> {
@@ -65,7 +63,7 @@ fn follower_with_changed_function_is_repaired_within_seconds() {
     for world in worlds(&[Kind::App, Kind::Sqlite]) {
         let victim = world.follower();
         world.diverge_once(victim);
-        world.within(9, "the member must be repaired", |world| world.has_fault(victim, Repaired));
+        world.within(10, "the member must be repaired", |world| world.has_fault(victim, Repaired));
         world.check_equal();
         assert_eq!(world.repaired_hosts(), [victim]);
         assert!(!world.any_has(&[Diverged, RepliesDiffer]), "the repair must end the report");
@@ -77,7 +75,7 @@ fn leader_of_app_hands_over_and_is_repaired() {
     for world in worlds(&[Kind::App]) {
         let victim = world.current_leader();
         world.diverge_once(victim);
-        world.within(9, "the leader must be repaired", |world| world.has_fault(victim, Repaired));
+        world.within(10, "the leader must be repaired", |world| world.has_fault(victim, Repaired));
         world.check_equal();
         assert_eq!(world.repaired_hosts(), [victim]);
     }
@@ -185,6 +183,24 @@ fn group_with_permanent_cause_serves_until_fix_is_rolled_out() {
     }
 }
 
+/// No replay reproduces such a value, so a leader that compared its own would halt too.
+#[test]
+fn leader_of_database_survives_function_that_never_repeats() {
+    let mut world = World::running(Kind::Sqlite, 3, /* seed */ 1);
+    world.all().for_each(|host| world.set_flaw(host, Flaw::Counter(1_000_000 * host as u32)));
+    for _ in 0..3 {
+        let before = world.acknowledged_count();
+        world.run_for(20);
+        world.check(world.acknowledged_count() > before + 10, "the group must serve");
+        world.all().for_each(|host| world.crash(host));
+        world.all().for_each(|host| world.start(host));
+    }
+    world.run_for(10);
+    world.roll_out_fix();
+    world.run_for(PERIODIC_CHECK_SECONDS);
+    world.check_equal();
+}
+
 /// Two members return to old copies of their disks, and use the indexes and the term of the third
 /// member's entries again. Raft itself cannot notice that.
 #[test]
@@ -251,9 +267,8 @@ fn kill_at_each_step(kind: Kind) {
         let mut world = World::running(kind, size, seed);
         let victim = world.follower();
         let killed = if kills_leader { world.current_leader() } else { victim };
-        world.set_flaw(victim, Flaw::OtherFee);
+        world.diverge_once(victim);
         run_until_point(&world, point);
-        world.set_flaw(victim, Flaw::None);
         world.crash(killed);
         world.run_for(3);
         world.start(killed);

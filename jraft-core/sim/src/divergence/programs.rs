@@ -20,6 +20,10 @@ pub(super) enum Flaw {
     None,
     /// The function that computes the fee has changed.
     OtherFee,
+    /// That function is wrong for one number.
+    OtherFeeFor(u32),
+    /// An SQL function returns another value in each call, on the leader too.
+    Counter(u32),
     /// The state, but no reply, depends on the time of this host.
     Clock(u32),
     /// The fee is that of any job in a `HashMap`. Only an `App` has this.
@@ -36,11 +40,16 @@ pub(super) struct Binary {
 
 impl Binary {
     fn fee(&self, number: u32) -> u32 {
-        if *self.flaw.lock() == Flaw::OtherFee { 2 * number } else { number }
+        let is_wrong = [Flaw::OtherFee, Flaw::OtherFeeFor(number)].contains(&self.flaw.lock());
+        if is_wrong { 2 * number } else { number }
     }
 
     fn clock(&self) -> u32 {
-        if let Flaw::Clock(time) = *self.flaw.lock() { time } else { 0 }
+        match &mut *self.flaw.lock() {
+            Flaw::Clock(time) => *time,
+            Flaw::Counter(count) => std::mem::replace(count, *count + 1),
+            _ => 0,
+        }
     }
 
     /// Changes a row of the stopped member's database, without a trace in its checksums.

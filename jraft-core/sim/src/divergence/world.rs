@@ -32,7 +32,7 @@ pub(super) enum Kind {
 /// What the clients of all members have seen.
 #[derive(Default)]
 pub(super) struct Seen {
-    last_number: u32,
+    pub(super) last_number: u32,
     pub(super) is_paused: bool,
     /// The fee of each acknowledged number, unless an `App` with a flaw has computed the reply.
     pub(super) acknowledged: BTreeMap<u32, Option<u32>>,

@@ -207,7 +207,7 @@ impl<A: StoredApp> StoredDatabase<A> {
         let store = self.store();
         let transaction = store.begin().map_err(ReplayError::Transaction)?;
         for (position, entry) in entries.iter().enumerate() {
-            replay_entry::<A>(&**store, &transaction, &entry.writes)
+            replay_entry::<A>(&**store, &transaction, &entry.writes, entry.is_reference)
                 .map_err(|error| ReplayError::Entry(position, error))?;
         }
         let last = entries.last().expect("a transaction must have an entry");
@@ -344,11 +344,14 @@ pub(super) fn replay_entry<A: StoredApp>(
     store: &DynStore<A>,
     transaction: &TransactionOf<A>,
     mut recordings: &[u8],
+    is_reference: bool,
 ) -> io::Result<()> {
     while !recordings.is_empty() {
         let writes = get_bytes(&mut recordings)?;
-        if !writes.is_empty() {
-            store.replay(transaction, writes)?;
+        match writes {
+            [] => {}
+            _ if is_reference => store.replay_as_reference(transaction, writes)?,
+            _ => store.replay(transaction, writes)?,
         }
     }
     Ok(())

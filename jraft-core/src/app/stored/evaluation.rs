@@ -215,7 +215,13 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
 
 impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
     fn repeat(&mut self, _: &ApplyContext, writes: &Bytes) -> io::Result<()> {
-        self.corruption.watch(replay_entry::<A>(self.store, &self.transaction, writes))
+        let is_reference = true;
+        self.corruption.watch(replay_entry::<A>(
+            self.store,
+            &self.transaction,
+            writes,
+            is_reference,
+        ))
     }
 
     fn time_limit(&self, command: &[u8]) -> Option<Duration> {

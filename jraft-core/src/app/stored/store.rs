@@ -130,6 +130,22 @@ pub trait Store: Send + Sync + 'static {
     /// error may have that kind, which Rust also gives to `EINVAL`.
     fn replay(&self, transaction: &Self::Transaction, writes: &[u8]) -> io::Result<()>;
 
+    /// Like [`replay`](Self::replay), on the member whose data is right by definition: the leader,
+    /// or one that restores a backup. The default calls `replay`.
+    ///
+    /// A store that compares the values it computes with the recorded ones must accept other values
+    /// here. No member could otherwise apply an entry whose values depend on a clock.
+    ///
+    /// # Errors
+    /// Fails like `replay`.
+    fn replay_as_reference(
+        &self,
+        transaction: &Self::Transaction,
+        writes: &[u8],
+    ) -> io::Result<()> {
+        self.replay(transaction, writes)
+    }
+
     /// Commits `transaction`, and atomically replaces the header.
     ///
     /// # Errors

@@ -164,7 +164,12 @@ impl<A: StoredApp> TestApp<A> {
     fn replay(&mut self, context: ApplyContext, writes: Vec<u8>) {
         self.last = context;
         if !writes.is_empty() {
-            let entry = EntryWrites { context, position: Position::NONE, writes: writes.into() };
+            let entry = EntryWrites {
+                context,
+                position: Position::NONE,
+                writes: writes.into(),
+                is_reference: false,
+            };
             self.database.replay(&[entry]).expect(DATABASE_FAILED);
         }
     }

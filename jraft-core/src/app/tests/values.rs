@@ -196,13 +196,15 @@ fn renamed_field_of_a_tagged_enum_is_refused_unless_it_has_an_alias() {
     in_virtual_time(async {
         let host = Host::new();
         let address = || Some("ann@example.com".to_owned());
-        let old = start::<Old>(host.builder("a:1", "a:1")).await;
+        // Without a snapshot at the shutdown, the next release must decode the command.
+        let builder = host.builder("a:1", "a:1");
+        let old = start::<Old>(builder.configure(|options| options.shutdown_timeout_ms = 0)).await;
         let client = connect::<EchoApi<Renamed>>();
         let error = client.propose(Renamed::Invite { address: address() }).await.unwrap_err();
         assert!(error.status().is(RaftError::EVERSION), "{error}");
         assert!(error.to_string().contains("unknown field `address`"), "{error}");
         old.handle().propose(Old::Invite { email: address() }).await.unwrap();
-        old.shutdown().await.unwrap();
+        drop(old.shutdown().await);
 
         let renamed = start::<Renamed>(host.builder("a:1", "a:1")).await;
         wait_until(|| renamed.node().status().halted.is_some()).await;

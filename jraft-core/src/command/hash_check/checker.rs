@@ -111,21 +111,17 @@ impl HashChecker<'_> {
         HashCheck::new(index, by_peer, contexts)
     }
 
-    /// Sends a request without a result to all `members`. Returns whether all have accepted it.
+    /// Sends a request without a result to all `members`. Ignores failures.
     pub(super) async fn broadcast(
         &self,
         members: impl IntoIterator<Item = &PeerId>,
         request: &HashCheckRequest,
-    ) -> bool {
+    ) {
         let mut requests = FuturesUnordered::new();
         for peer in members {
             requests.push(self.call::<()>(peer, request));
         }
-        let mut have_all_accepted = true;
-        while let Some(result) = requests.next().await {
-            have_all_accepted &= result.is_ok();
-        }
-        have_all_accepted
+        while requests.next().await.is_some() {}
     }
 
     pub(crate) async fn call<T: DeserializeOwned>(

@@ -44,7 +44,7 @@ impl LibraryState {
         };
 
         let metadata = self.hashed_metadata();
-        let entries = self.sums.entries;
+        let entries = self.has_digests().then_some(self.sums.entries);
         let engine = self.forwarding.app_info.status.database_engine();
         let hashes = Arc::clone(&self.forwarding.hashes);
         let clock = Arc::clone(&env.clock);

@@ -41,6 +41,9 @@ pub(super) struct History {
     pub(super) has_changed: bool,
     /// Whether replies have differed since the last thorough check.
     pub(super) is_suspect: bool,
+    /// Whether the last check has told members to halt. One may have missed that, or have crashed
+    /// before it has persisted it.
+    pub(super) is_verdict_unconfirmed: bool,
     /// The check that has first found a mismatch which no repair will end.
     pub(super) diverged_at: Option<LogIndex>,
 }
@@ -56,6 +59,7 @@ impl LocalHashes {
         self.update_history(|history| {
             history.last_at = Some(now);
             history.has_changed = false;
+            history.is_verdict_unconfirmed = false;
             if depth == CheckDepth::Thorough {
                 history.last_thorough_at = Some(now);
                 history.is_suspect = false;

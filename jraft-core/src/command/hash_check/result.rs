@@ -16,8 +16,9 @@ pub(crate) type StateHashes = BTreeMap<LogIndex, StateHash>;
 /// What a hash depends on, besides the state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HashContext {
-    /// The sum of all entries so far. See [`sums`](super::sums).
-    pub(crate) entries: u64,
+    /// The [sum](super::sums) of all entries so far. `None` before the protocol version that has it,
+    /// whose hashes depend on the order of maps.
+    pub(crate) entries: Option<u64>,
     /// The database library of a `StoredApp`.
     pub(crate) engine: Option<String>,
     /// The structs in the state of an `App`.
@@ -129,7 +130,9 @@ impl HashCheck {
     /// Returns whether both members are known to have applied the same entries.
     fn have_same_entries(&self, first: &PeerId, second: &PeerId) -> bool {
         let contexts = self.contexts.get(first).zip(self.contexts.get(second));
-        contexts.is_some_and(|(first, second)| first.entries == second.entries)
+        contexts.is_some_and(|(first, second)| {
+            first.entries.is_some() && first.entries == second.entries
+        })
     }
 
     /// Returns a member that is known to have the right state, given the status of the `leader`.
@@ -156,6 +159,8 @@ impl HashCheck {
 
     /// Returns why the states of an `App` cannot be compared, although the members run one version.
     pub(super) fn obstacle(&self) -> Option<String> {
+        // The next protocol version may be able to compare them.
+        self.contexts.values().next()?.entries?;
         let failure = self.contexts.keys().find_map(|peer| match &self.members[peer] {
             StateHash::Unavailable(reason) => Some(reason.clone()),
             StateHash::Pending | StateHash::Computed { .. } => None,
@@ -292,7 +297,8 @@ mod tests {
     /// Returns the result of a check at `index`, given the hashes of `a:1`, `b:1` and `c:1`.
     fn check<const N: usize>(index: u64, members: [StateHashes; N]) -> HashCheck {
         let peers = ["a:1", "b:1", "c:1"].map(peer);
-        let contexts = peers.iter().take(N).map(|peer| (peer.clone(), HashContext::default()));
+        let context = HashContext { entries: Some(0), ..HashContext::default() };
+        let contexts = peers.iter().take(N).map(|peer| (peer.clone(), context.clone()));
         let contexts = contexts.collect();
         HashCheck::new(LogIndex(index), peers.into_iter().zip(members).collect(), contexts)
     }
@@ -341,7 +347,7 @@ mod tests {
     #[test]
     fn member_with_other_entries_is_not_repairable() {
         let mut check = check(1, [hashes(1, &["x"]), hashes(1, &["y"]), hashes(1, &["z"])]);
-        check.contexts.get_mut(&peer("b:1")).unwrap().entries = 1;
+        check.contexts.get_mut(&peer("b:1")).unwrap().entries = Some(1);
         assert_eq!(Vec::from_iter(check.repairable(&peer("a:1"))), [&peer("c:1")]);
         assert!(check.to_string().ends_with(OTHER_ENTRIES_HINT), "{check}");
     }

@@ -16,6 +16,8 @@ use crate::timer::random_in;
 pub(super) const TICK: Duration = Duration::from_secs(2);
 /// The interval between the checks of a small state that changes.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(60);
+/// The delay of the check that confirms a repair.
+const CONFIRMATION_DELAY: Duration = Duration::from_secs(10);
 /// The checks of all groups of a process take at most this fraction of one processor, inverted.
 const COST_FACTOR: u32 = 40;
 /// The maximum delay before a process first verifies its databases. With the option's value, one
@@ -101,7 +103,10 @@ impl Schedule {
             None => (CheckDepth::Quick, interval_for(history.quick_cost)),
         };
         let age = now.since(history.last_at.unwrap_or(history.started_at));
-        (history.has_changed && age >= interval).then_some(depth)
+        let confirmation_delay = CONFIRMATION_DELAY.max(history.quick_cost.saturating_mul(factor));
+        let is_due = (history.has_changed && age >= interval)
+            || (history.is_verdict_unconfirmed && age >= confirmation_delay);
+        is_due.then_some(depth)
     }
 
     /// Returns whether to read the whole database, whose pages can go bad without any write.

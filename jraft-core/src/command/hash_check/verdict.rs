@@ -89,7 +89,7 @@ pub(super) async fn judge(leader: &Member, entry: LogId) {
     }
 
     let has_database = leader.forwarding.app_info.has_store;
-    let reference = check.reference(&status, has_database).filter(|_| leader.has_digests());
+    let reference = check.reference(&status, has_database);
     let is_repaired_fully = reference.is_some_and(|reference| {
         let repairable_count = check.repairable(reference).count();
         repairable_count > 0 && repairable_count == check.differing_from(reference).count()
@@ -112,9 +112,8 @@ async fn repair(leader: &Member, check: &HashCheck, reference: &PeerId, entry: L
     let me = leader.node.id();
     let others = check.repairable(reference).filter(|peer| *peer != me).collect::<Vec<_>>();
     let request = HashCheckRequest::Repair { term, index, cause: cause.clone() };
-    if !leader.checker().broadcast(others, &request).await {
-        leader.forwarding.hashes.update_history(|history| history.has_changed = true);
-    }
+    leader.checker().broadcast(others, &request).await;
+    leader.forwarding.hashes.update_history(|history| history.is_verdict_unconfirmed = true);
     if check.repairable(reference).any(|peer| peer == me) {
         // A halted leader would hand over too, but would fail the commands in flight.
         let timeout = leader.node.election_timeout();
@@ -152,7 +151,7 @@ async fn tell_others(leader: &Member, status: &NodeStatus, request: HashCheckReq
 /// Shows in the status if the states of an `App` cannot be compared. A database has its own reports.
 fn record_obstacle(leader: &Member, check: &HashCheck) {
     let app_info = &leader.forwarding.app_info;
-    if leader.has_digests() && !app_info.has_store {
+    if !app_info.has_store {
         let describe = |reason| format!("the states cannot be compared: {reason}");
         app_info.status.set_failure(AppPart::Comparison, check.obstacle().map(describe));
     }

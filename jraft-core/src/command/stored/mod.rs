@@ -64,6 +64,8 @@ pub(super) struct StoredHost {
     /// Generates the seeds of evaluations. `None` until the first round.
     seeds: Option<Box<dyn FnMut() -> u64 + Send>>,
     slow_writes: SlowWrites,
+    /// Whether the entries are those of a backup.
+    is_restoring: bool,
 }
 
 impl HostedMachine for StoredHost {
@@ -178,7 +180,8 @@ impl HostedMachine for StoredHost {
 
         self.history_id = snapshot.members().history_id;
         let state_index = log.state_index();
-        log.for_each_entry(|index, entries| {
+        self.is_restoring = true;
+        let result = log.for_each_entry(|index, entries| {
             let entry = entries.remaining();
             if index <= state_index {
                 self.record_next(entry, entries)?;
@@ -191,7 +194,9 @@ impl HostedMachine for StoredHost {
                 /* reply_shapes */ None,
             );
             Ok(())
-        })?;
+        });
+        self.is_restoring = false;
+        result?;
         self.load_database(snapshot, self.library.time, self.library.forwarding.recorded_versions())
     }
 
@@ -217,6 +222,7 @@ impl StoredHost {
             failed_migration_term: None,
             seeds: None,
             slow_writes: SlowWrites::default(),
+            is_restoring: false,
         }
     }
 
