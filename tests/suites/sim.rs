@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use jraft_sim::fault::points::all_crash_points;
+use jraft_sim::fault::points::{DIVERGENCE_POINTS, all_crash_points};
 use jraft_sim::plan::Plan;
 use jraft_test_support::process;
 use jraft_tests::programs::{root, simulator};
@@ -434,7 +434,8 @@ fn string_suffixes_in_source(prefix: &str) -> BTreeSet<String> {
 /// The simulator must be able to crash a node at every `sim_point!`.
 #[test]
 fn crash_points_match_source() {
-    let listed: BTreeSet<String> = all_crash_points().map(str::to_owned).collect();
+    let listed: BTreeSet<String> =
+        all_crash_points().chain(DIVERGENCE_POINTS).map(str::to_owned).collect();
     let mut named = string_suffixes_in_source("sim_point!(\"");
     // A node's driver has a crash point before and after each effect (an action such as a write or
     // a send). These points are named by `("before x", "after x")` pairs.

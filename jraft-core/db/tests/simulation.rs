@@ -309,5 +309,6 @@ impl StoredApp for StatefulFunction {
 
 #[test]
 fn finds_sql_that_is_not_deterministic() {
-    assert_contains(failure(Sim::stored(StatefulFunction, |_| ())), "state divergence");
+    let message = failure(Sim::stored(StatefulFunction, |_| ()));
+    assert_contains(message, "`INSERT INTO results VALUES(calls())` has another result");
 }

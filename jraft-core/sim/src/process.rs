@@ -1,7 +1,7 @@
 //! Builds the runtime of a simulated process from its environment, its transport and its disk.
 //!
 //! A group's `world`, its restore phase and the world of a `cluster` all start their processes
-//! here, as do `life_cycle` and `divergence`. They differ in what they run and in what they observe.
+//! here, as do `life_cycle` and `divergence`. They differ in what they run and observe.
 
 use std::future::poll_fn;
 use std::sync::Arc;

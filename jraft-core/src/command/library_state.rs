@@ -1,8 +1,8 @@
 //! The library's part of the replicated state of a forwarding group.
 //!
 //! It consists of the group time (the latest timestamp in the log), the recorded versions, the
-//! sum of the entries, the dedup table and the session table. An `App` and a `StoredApp` have the same library state, and
-//! differ in how their commands reach it: see [`apply`](super::apply) and
+//! sum of the entries, the dedup table and the session table. An `App` and a `StoredApp` have the
+//! same library state, and differ in how their commands reach it: see [`apply`](super::apply) and
 //! [`stored`](super::stored).
 //!
 //! The simulator checks that this state is the same on all members, and that the group time never

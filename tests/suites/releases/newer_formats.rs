@@ -84,12 +84,12 @@ fn file_of_machine() {
 
 #[test]
 fn files_of_snapshot() {
-    for (file, format) in [
-        ("jraft.app", "the library state has format 6"),
-        ("state", "the state of an `App` has format 2"),
+    for (file, version, format) in [
+        ("jraft.app", 7, "the library state has format 7"),
+        ("state", 3, "the state of an `App` has format 3"),
     ] {
         let case = case(Deployment::App, "stopped");
-        edit_snapshot(&case, &newest_snapshot(&case), file, |bytes| bytes[0] += 1);
+        edit_snapshot(&case, &newest_snapshot(&case), file, |bytes| bytes[0] = version);
         assert_refused(case, "data/0/snapshot", format);
     }
 }

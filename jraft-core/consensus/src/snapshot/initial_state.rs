@@ -81,6 +81,7 @@ impl NodeState {
     fn expected_save_duration(&self) -> Duration {
         let snapshots = &self.snapshots;
         let bytes = snapshots.bytes + snapshots.retention.bytes_after(snapshots.last.index);
-        snapshots.save_duration.unwrap_or(Duration::from_millis(bytes / ASSUMED_SAVE_BYTES_PER_MS))
+        let estimate = Duration::from_millis(bytes / ASSUMED_SAVE_BYTES_PER_MS);
+        snapshots.save_duration.unwrap_or(estimate)
     }
 }

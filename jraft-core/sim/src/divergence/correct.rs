@@ -18,7 +18,7 @@ enum Action {
     Wipe,
     Repair,
     Restore,
-    /// Of the application, and then of the protocol.
+    /// Of the application and of SQLite, and then of the protocol.
     Upgrade,
 }
 

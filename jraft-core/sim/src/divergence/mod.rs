@@ -1,9 +1,10 @@
 //! Simulates groups whose members diverge, and correct ones that must raise no alarm.
 //!
-//! The invariants of a plan fail at the first divergence, so these runs have a `world` of their own.
+//! The invariants of a plan fail at the first divergence, so these runs have their own `world`.
 //! Every member proposes and reads throughout. `programs` has the application.
 
 mod correct;
+mod engine;
 mod programs;
 mod world;
 
@@ -15,6 +16,7 @@ use jraft_spi::sim::set_point_hook;
 
 use self::programs::Flaw;
 use self::world::{Kind, TICK, World};
+use crate::fault::points::DIVERGENCE_POINTS;
 
 /// A periodic check comes within a minute, and its result a few seconds later.
 const PERIODIC_CHECK_SECONDS: u64 = 70;
@@ -232,10 +234,10 @@ fn member_with_different_entries_is_never_repaired() {
 
 /// The steps of a repair, in their order. The leader and the member each take some of them.
 const REPAIR_POINTS: [&str; 9] = [
-    "halted after divergence",
+    DIVERGENCE_POINTS[0],
     "before snapshot capture",
     "snapshot files written",
-    "diverged state set aside",
+    DIVERGENCE_POINTS[1],
     "after send snapshot",
     "snapshot file fetched",
     "snapshot written",

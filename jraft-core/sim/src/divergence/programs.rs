@@ -2,6 +2,8 @@
 //!
 //! A command is a new number. The application stores it with its fee, and replies with that fee.
 
+#![expect(clippy::disallowed_types, reason = "tests values whose order differs between members")]
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
@@ -13,6 +15,8 @@ use jraft_db::sqlite::rusqlite::functions::FunctionFlags;
 use jraft_db::sqlite::{self, Sqlite};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+
+use super::engine::Engine;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Flaw {
@@ -45,7 +49,8 @@ impl Binary {
     }
 
     fn clock(&self) -> u32 {
-        match &mut *self.flaw.lock() {
+        let mut flaw = self.flaw.lock();
+        match &mut *flaw {
             Flaw::Clock(time) => *time,
             Flaw::Counter(count) => std::mem::replace(count, *count + 1),
             _ => 0,
@@ -145,20 +150,22 @@ pub(super) fn contents_of_database(db: &sqlite::View) -> Contents {
 }
 
 impl<const RELEASE: u32> StoredApp for Fees<RELEASE> {
-    type Store = Sqlite;
+    type Store = Engine<RELEASE>;
     type Command = u32;
     type Reply = Receipt;
     const VERSION: u32 = RELEASE;
 
-    fn open(&self, location: &Location) -> io::Result<Sqlite> {
+    fn open(&self, location: &Location) -> io::Result<Engine<RELEASE>> {
         *self.0.location.lock() = Some(location.clone());
         let binary = self.0.clone();
-        Sqlite::open_with(location, move |db| {
+        let store = Sqlite::open_with(location, move |db| {
             let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
-            let (for_fee, for_clock) = (binary.clone(), binary.clone());
+            let for_fee = binary.clone();
+            let for_clock = binary.clone();
             db.create_scalar_function("fee", 1, flags, move |call| Ok(for_fee.fee(call.get(0)?)))?;
             db.create_scalar_function("clock", 0, flags, move |_| Ok(for_clock.clock()))
-        })
+        });
+        store.map(Engine)
     }
 
     fn migrate(&self, db: &sqlite::Transaction, version: u32) -> Result<(), ApplyError> {

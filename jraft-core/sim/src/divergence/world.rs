@@ -122,7 +122,9 @@ impl World {
         if !holds {
             let log = self.site.log();
             let last_lines = &log[log.floor_char_boundary(log.len().saturating_sub(6000))..];
-            let (kind, size, seed) = (self.kind, self.hosts.len(), self.site.executor.seed);
+            let kind = self.kind;
+            let size = self.hosts.len();
+            let seed = self.site.executor.seed;
             let faults: Vec<_> = self.reports().map(|report| report.faults).collect();
             panic!(
                 "{kind:?} with {size} members, seed {seed}: {expectation}\n{faults:?}\n{last_lines}"
@@ -257,7 +259,8 @@ impl World {
         let all = self.contents_when_idle();
         self.check(all.iter().all(|contents| *contents == all[0]), "the members must be equal");
         let fees = &all[0].as_ref().expect("the members must serve reads").fees;
-        for (number, fee) in self.seen.lock().acknowledged.clone() {
+        let acknowledged = self.seen.lock().acknowledged.clone();
+        for (number, fee) in acknowledged {
             let is_kept = fees.get(&number).is_some_and(|kept| fee.is_none_or(|fee| fee == *kept));
             self.check(is_kept, format_args!("number {number} must have its fee {fee:?}"));
         }

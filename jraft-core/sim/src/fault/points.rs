@@ -100,7 +100,11 @@ pub const ROUND_POINTS: [&str; 3] = ["before evaluate", "after evaluate", "after
 /// The crash point that follows the removal of a member's log, and precedes that of its snapshots.
 pub const REMOVAL_POINT: &str = "group removed";
 
-/// Returns all crash points.
+/// The crash points in the repair of a diverged state, which a plan cannot reach because it fails
+/// at a divergence. The tests in `divergence` crash members there.
+pub const DIVERGENCE_POINTS: [&str; 2] = ["halted after divergence", "diverged state set aside"];
+
+/// Returns all crash points that a plan can reach.
 pub fn all_crash_points() -> impl Iterator<Item = &'static str> {
     CRASH_POINTS.into_iter().chain(SYNC_POINTS).chain(ROUND_POINTS).chain([REMOVAL_POINT])
 }

@@ -94,8 +94,8 @@ pub struct MemberReport {
     /// Whether it has recently given up the leadership because of a problem of its own. Only set in
     /// heartbeat responses.
     pub is_quarantined: bool,
-    /// Whether it asks for a repair, because its database is corrupt or its state has diverged. Only
-    /// set in heartbeat responses.
+    /// Whether it asks for a repair, because its database is corrupt or its state has diverged.
+    /// Only set in heartbeat responses.
     pub needs_repair: bool,
 }
 

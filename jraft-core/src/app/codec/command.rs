@@ -33,7 +33,7 @@ fn decode_parts<T: Serialize + DeserializeOwned>(
 
 /// Decodes the command of an entry at which the log records `protocol_version`.
 ///
-/// Older builds have ignored the unknown fields that serde buffers. Their entries keep that meaning.
+/// Older builds ignored the unknown fields that serde buffers. Their entries keep that meaning.
 pub(crate) fn decode_committed<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     protocol_version: u32,

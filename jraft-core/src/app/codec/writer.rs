@@ -6,6 +6,7 @@
 //! [marks]: super::marks
 
 use std::cell::{Cell, RefCell};
+use std::fmt::Display;
 use std::io;
 
 use rmp_serde::config::BytesMode;
@@ -125,7 +126,7 @@ impl<'a> Place<'a> {
     fn step<E: Error>(self, somes: u8) -> Result<Self, E> {
         match self.steps.checked_sub(1) {
             Some(steps) => Ok(Self { steps, somes, ..self }),
-            None => Err(E::custom(TooDeep::Steps(max_steps(self.notes.max_depth)))),
+            None => Err(refuse(TooDeep::Steps(max_steps(self.notes.max_depth)))),
         }
     }
 
@@ -134,9 +135,16 @@ impl<'a> Place<'a> {
     fn level<E: Error>(self) -> Result<Self, E> {
         match self.levels.checked_sub(1) {
             Some(levels) => Self { levels, ..self }.step(0),
-            None => Err(E::custom(TooDeep::Levels(self.notes.max_depth))),
+            None => Err(refuse(TooDeep::Levels(self.notes.max_depth))),
         }
     }
+}
+
+/// Creates an error out of line, so that the methods of [`Writer`] remain small enough to inline.
+#[cold]
+#[inline(never)]
+fn refuse<E: Error>(reason: impl Display) -> E {
+    E::custom(reason)
 }
 
 /// Wraps a serializer, a compound or a value. Each forwards all calls, and wraps their arguments.
@@ -185,7 +193,7 @@ impl<'a, S: Serializer> Serializer for Writer<'a, S> {
     #[inline]
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
         let Some(somes) = self.place.somes.checked_add(1) else {
-            return Err(Error::custom("more than 255 options directly contain each other"));
+            return Err(refuse("more than 255 options directly contain each other"));
         };
         self.inner.serialize_some(&self.place.step::<S::Error>(somes)?.wrap(value))
     }

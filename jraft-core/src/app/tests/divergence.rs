@@ -1,6 +1,8 @@
 //! What the leader reports about applications that are not quite deterministic, or only seem so.
 //! The simulator tests the repair.
 
+#![expect(clippy::disallowed_types, reason = "tests values whose order differs between members")]
+
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 

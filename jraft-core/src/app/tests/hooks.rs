@@ -308,6 +308,8 @@ fn order_of_hash_map_does_not_count() {
         for key in 0..20 {
             members[0].handle().propose(key).await.unwrap();
         }
+        // The log must record the protocol version first.
+        host.runtime.env().sleep(Duration::from_secs(1)).await;
         let cli = CliService::new(&host.runtime);
         let conf = "a:1,b:1,c:1".parse().unwrap();
         let check = cli.check_hash(&"g".parse().unwrap(), &conf).await.unwrap();

@@ -16,8 +16,8 @@ pub(crate) type StateHashes = BTreeMap<LogIndex, StateHash>;
 /// What a hash depends on, besides the state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HashContext {
-    /// The [sum](super::sums) of all entries so far. `None` before the protocol version that has it,
-    /// whose hashes depend on the order of maps.
+    /// The [sum](super::sums) of all entries so far. `None` before the protocol version that has
+    /// it. Until then, hashes depend on the order of maps.
     pub(crate) entries: Option<u64>,
     /// The database library of a `StoredApp`.
     pub(crate) engine: Option<String>,

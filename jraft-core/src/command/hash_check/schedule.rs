@@ -47,7 +47,12 @@ pub(crate) fn spawn_checks(leader: &Member, term: Term) {
         while is_leader_after(&member, term, TICK.min(max_interval)).await {
             let history = member.forwarding.hashes.history();
             let group_count = node.event_loop.limits.node_count();
-            if let Some(depth) = schedule.due(&history, group_count, node.env.clock.now()) {
+            let due = schedule.due(&history, group_count, node.env.clock.now());
+            // A quick check only compares, so it needs another member.
+            let is_useful = |depth: &CheckDepth| {
+                *depth == CheckDepth::Thorough || member.node.status().members().count() > 1
+            };
+            if let Some(depth) = due.filter(is_useful) {
                 run_check(&member, depth).await;
             }
         }

@@ -148,7 +148,7 @@ async fn tell_others(leader: &Member, status: &NodeStatus, request: HashCheckReq
     leader.checker().broadcast(others, &request).await;
 }
 
-/// Shows in the status if the states of an `App` cannot be compared. A database has its own reports.
+/// Reports it if the states of an `App` cannot be compared. A database has its own reports.
 fn record_obstacle(leader: &Member, check: &HashCheck) {
     let app_info = &leader.forwarding.app_info;
     if !app_info.has_store {

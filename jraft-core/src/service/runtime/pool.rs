@@ -31,8 +31,8 @@ const LONG_WAIT: Duration = Duration::from_millis(10);
 /// A thread exits after this long without a task, unless it is the only idle one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Within its default limits, SQLite can overflow the 2 MiB that Rust gives a thread. In a debug
-/// build, decoding the deepest state of an `App` can take more than 8 MiB. Only the
-/// pages that are used take memory.
+/// build, decoding the deepest state of an `App` takes 5 MiB for a type with four fields, and more
+/// for larger types. Only the pages that are used take memory.
 const STACK_BYTES: usize = if usize::BITS < 64 { 16 << 20 } else { 64 << 20 };
 
 /// Prepares a thread that runs the application's code.

@@ -1,3 +1,7 @@
+//! Tests which differences between two values change their digest.
+
+#![expect(clippy::disallowed_types, reason = "tests values whose order differs between members")]
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
 use serde::Serialize;

@@ -7,7 +7,7 @@
 //! If applying an entry fails or panics, the state machine halts until the node restarts, and the
 //! worker drops all later entries. The node keeps replicating and voting, since the quorum may need
 //! it, but rejects reads and saves no snapshots. A halted leader transfers leadership. If the
-//! database is corrupt or the state has diverged, the halt also ends with a snapshot from the leader.
+//! database is corrupt or the state has diverged, the leader's snapshot ends the halt too.
 //!
 //! An *orphan* is a task that was still uncommitted when this node stepped down as leader. The
 //! worker keeps it until later entries determine its outcome, or until it times out.
@@ -94,7 +94,7 @@ pub(crate) struct FsmWorker {
     pub(super) error: Option<Status>,
     /// Set after a failed apply. The failed entry may be partially applied.
     pub(super) halted: Option<Halted>,
-    /// Whether the state has diverged and a copy of it is kept, so that a snapshot may end the halt.
+    /// Whether a copy of the diverged state is kept, so that a snapshot may end the halt.
     is_replaceable: bool,
     /// The last index of the snapshot that was loaded last.
     loaded: LogIndex,

@@ -37,8 +37,8 @@ impl State {
     /// A member discards its database for a leader's snapshot that ends at `last`. Models
     /// `on_ready_to_import`.
     ///
-    /// A corrupt or diverged member also needs the leader's offer. The model omits that, because the leader can
-    /// become corrupt while its offer is in flight.
+    /// A corrupt or diverged member also needs the leader's offer. The model omits that, because
+    /// the leader can become corrupt while its offer is in flight.
     pub(super) fn discard_database(
         &self,
         member: Address,

@@ -7,9 +7,9 @@ use super::super::{MAX_DEPTH, decode, decode_reply, decode_state};
 use super::{assert_refused, assert_survives, command_bytes, copies, reply_bytes, samples};
 
 samples! {
-    struct Lists(Vec<Lists>);
-    struct Options(Option<Box<Options>>);
-    enum Variants { End, Next(Box<Variants>) }
+    struct Lists(Vec<Self>);
+    struct Options(Option<Box<Self>>);
+    enum Variants { End, Next(Box<Self>) }
 }
 
 /// Returns `depth` lists around an empty one.

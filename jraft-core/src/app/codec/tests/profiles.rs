@@ -15,7 +15,7 @@ use super::super::profile::Profile;
 use super::{command_bytes, reply_bytes, samples, state_bytes};
 
 samples! {
-    struct Record { id: NonZeroU64, name: Option<String>, age: Duration, children: Vec<Record> }
+    struct Record { id: NonZeroU64, name: Option<String>, age: Duration, children: Vec<Self> }
     enum Reply<T> { Done, Found(Record, SocketAddr, T), Listed { all: BTreeMap<(u8, String), T> } }
     struct Newtype<T>(T);
     #[serde(untagged)]
