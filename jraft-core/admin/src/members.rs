@@ -218,13 +218,18 @@ impl Members<'_> {
         cli.remove_learners(group, peers, slice::from_ref(peer)).await.map_err(Failure::from)
     }
 
-    /// Fails unless `learner` responds and knows a leader. This is checked before a promotion,
-    /// which takes two membership changes: the learner is removed, and then added as a voter. If
-    /// the learner were unreachable, only the removal would succeed.
+    /// Fails unless `learner` responds, knows a leader and has not halted. A promotion takes two
+    /// membership changes: the learner is removed, and then added as a voter. Otherwise only the
+    /// removal would succeed.
     async fn check_learner_responds(&self, learner: &PeerId) -> Result<(), Failure> {
-        self.admin.cli.leader_known_to(self.group, learner).await.map(drop).map_err(|error| {
+        let cli = &self.admin.cli;
+        cli.leader_known_to(self.group, learner).await.map_err(|error| {
             Failure::from(error).hint("The learner must be running and following the leader.")
-        })
+        })?;
+        // A SOFAJRaft node has no report.
+        let report = cli.node_report(self.group, learner).await.ok();
+        let Some(halted) = report.and_then(|report| report.status.halted) else { return Ok(()) };
+        Err(Failure::invalid(format!("{learner} cannot vote yet: {}", halted.reason.message())))
     }
 
     /// Promotes a learner to voter. Does nothing if `peer` is already a voter.

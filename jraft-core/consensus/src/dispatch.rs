@@ -93,7 +93,7 @@ impl NodeState {
             Event::StuckCall(call, blocker) => self.on_stuck_call(call, blocker, step),
             Event::CallReturned => self.health.fsm.on_call_returned(),
             Event::LowSpace(user, is_low) => self.on_low_space(user, is_low, step),
-            Event::StateDiverged(index) => self.health.on_state_diverged(index),
+            Event::StateDiverged(index) => self.on_states_compared(index),
             Event::LogTimeKnown { term, time_ms } => self.on_log_time_known(term, time_ms, step),
 
             Event::Reads(responders) => self.on_read_index(responders, step),
@@ -204,7 +204,7 @@ impl NodeState {
 
         self.advance_reads(step);
         self.advance_transfer(step);
-        self.set_state_aside_if_due(step);
+        self.advance_own_repair(applied, step);
         self.check_compaction(applied, step);
         self.release_memory(applied);
         self.update_progress(applied, step.now);

@@ -143,8 +143,8 @@ pub enum Event {
     CallReturned,
     /// Whether the log or the database is almost out of disk space.
     LowSpace(DiskUser, bool),
-    /// A comparison of the members' state hashes found a mismatch at this index.
-    StateDiverged(LogIndex),
+    /// A comparison of the members' state hashes found a mismatch at this index, or none.
+    StateDiverged(Option<LogIndex>),
     /// The state machine of a new leader has applied all entries of earlier terms. The group time
     /// must not continue from below the times in those entries.
     LogTimeKnown {

@@ -29,6 +29,7 @@ use super::peer_reports::SharedState;
 use super::read::ReadState;
 use super::reason::Reason;
 use super::recovery::DataState;
+use super::recovery::own_entries::OwnEntries;
 use super::replication::PersistState;
 use super::setup::{Setup, Timing};
 use super::snapshot::{InterruptedInstall, OpenedSnapshot, Snapshots};
@@ -93,7 +94,7 @@ impl NodeState {
         let is_opened = snapshot.database.is_some();
         assert_eq!(is_opened, setup.has_database(), "exactly a `StoredApp` must have a database");
         let database_state = snapshot.database.as_ref().map(|database| &database.state);
-        let data = DataState::new(&meta, directory_id, database_state);
+        let mut data = DataState::new(&meta, directory_id, database_state);
 
         let mut interrupted_install =
             snapshot.is_install_interrupted.then_some(InterruptedInstall::LogMatches);
@@ -108,6 +109,7 @@ impl NodeState {
         }
 
         let log = Log::new(&recovered, &snapshot.last);
+        data.own_entries = OwnEntries::at_start(&setup.id.peer, &meta, log.last());
         let retention = Retention::new(&recovered, now);
         let conf = Self::active_conf(&log, &initial_conf, meta.forced_conf.as_ref());
         Self {

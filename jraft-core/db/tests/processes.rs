@@ -141,23 +141,31 @@ impl Cluster {
         check.unwrap()
     }
 
+    /// Returns the replies to all deposits.
+    fn stop_clients(&mut self) -> Vec<i64> {
+        self.is_done.store(true, SeqCst);
+        self.clients.drain(..).flat_map(|client| client.join().unwrap()).collect()
+    }
+
     /// Stops the clients and the members, without a check.
     pub(crate) fn abandon(mut self) {
-        self.is_done.store(true, SeqCst);
-        self.clients.drain(..).for_each(|client| drop(client.join().unwrap()));
+        self.stop_clients();
         (0..self.members.len()).for_each(|index| self.kill(index));
     }
 
     /// Checks that each deposit was applied once and got its own reply, and that no member differs
     /// or has halted.
-    pub(crate) fn finish(mut self) {
-        self.is_done.store(true, SeqCst);
-        let mut replies: Vec<_> =
-            self.clients.drain(..).flat_map(|client| client.join().unwrap()).collect();
-        replies.sort_unstable();
-        assert!(
-            replies.into_iter().eq(1..=block_on(self.client(&self.peers()).query(())).unwrap())
-        );
+    pub(crate) fn finish(self) {
+        self.finish_with(|mut replies, total| {
+            replies.sort_unstable();
+            assert!(replies.into_iter().eq(1..=total));
+        });
+    }
+
+    /// Like [`Self::finish`], but `check_replies` compares the replies with the final total.
+    pub(crate) fn finish_with(mut self, check_replies: impl FnOnce(Vec<i64>, i64)) {
+        let replies = self.stop_clients();
+        check_replies(replies, block_on(self.client(&self.peers()).query(())).unwrap());
         let check = self.check_hash();
         assert!(check.is_consistent(), "{check}");
         (0..self.members.len()).for_each(|index| self.kill(index));

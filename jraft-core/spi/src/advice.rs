@@ -99,7 +99,8 @@ const REPLIES_DIFFER: Advice = Advice::new(
 const AWAITS_REPAIR: Advice = Advice::new(
     &["JraftNotDeterministic", "JraftMemberNotReady"],
     "docs/tasks/divergence.md",
-    "The leader repairs it. Find the code that is not deterministic, or the binary that differs.",
+    "A leader that has not halted repairs it. Find the code that is not deterministic, or the \
+     binary that differs.",
 );
 const REPAIRED: Advice = Advice::new(
     &["JraftNotDeterministic"],
@@ -167,8 +168,8 @@ const OVERLOADED: Advice = Advice::new(
 const SAVE_STALLED: Advice = Advice::new(
     &["JraftAppFailed"],
     "docs/tasks/halts.md",
-    "The application's code or the disk is blocked, and the log grows. Take a stack trace, and \
-     restart the process.",
+    "The log grows. If the state cannot be encoded, remove the value or fix its type. If the \
+     application's code or the disk is blocked, take a stack trace, and restart the process.",
 );
 const DATABASE: Advice = Advice::new(
     &["JraftDatabaseProblem"],

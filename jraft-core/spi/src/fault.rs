@@ -71,7 +71,7 @@ pub enum ProblemKind {
     AppFailure,
     /// Commands were rejected within the last 10 s, because they would have waited too long.
     Overloaded,
-    /// Saving a snapshot makes no progress.
+    /// Saving a snapshot makes no progress, or the state cannot be encoded.
     SaveStalled,
     /// A database serves, but has a stale index or another problem.
     Database,

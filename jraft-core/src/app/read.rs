@@ -354,6 +354,8 @@ impl<A: Application> AppHandle<A> {
             }
         };
 
+        // The database may be wrong, unless that entry now has the leader's result.
+        let index = index.max(shared.replay_differed_at);
         // A read that waits for its index must not hold a permit.
         if self.node().applied() < index {
             shared.read_at(index, || ()).await?;

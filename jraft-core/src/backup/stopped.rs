@@ -192,7 +192,7 @@ impl StoppedDirectory {
             start_method: meta.start_method,
             snapshot: snapshot.filter(|_| database.is_none()),
             is_database_only: database.is_some(),
-            has_diverged: meta.hash_differed_at.0 > 0,
+            has_diverged: meta.hash_differed_at.max(meta.replay_differed_at).0 > 0,
             database,
             _storage: storage,
             log: reader,

@@ -32,7 +32,8 @@ impl AppPart {
     const fn problem_kind(self) -> ProblemKind {
         match self {
             Self::Migration => ProblemKind::MigrationFailed,
-            Self::OnTime | Self::WakeAt | Self::Snapshot => ProblemKind::AppFailure,
+            Self::OnTime | Self::WakeAt => ProblemKind::AppFailure,
+            Self::Snapshot => ProblemKind::SaveStalled,
             Self::Replies => ProblemKind::RepliesDiffer,
             Self::Entries => ProblemKind::Diverged,
             Self::Comparison => ProblemKind::NotComparable,

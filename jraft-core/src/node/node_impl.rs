@@ -40,7 +40,7 @@ use jraft_consensus::{NodeStatus, Rejection, Role};
 use jraft_spi::env::Env;
 use jraft_spi::rpc::{RaftClientService, UserProcessor};
 use jraft_spi::storage::LogReader;
-use jraft_spi::{LogEntry, NodeId, NodeOptions, RaftError, RpcProtocol, Status};
+use jraft_spi::{LogEntry, LogIndex, NodeId, NodeOptions, RaftError, RpcProtocol, Status};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::event_loop::EventLoop;
@@ -95,6 +95,8 @@ pub(crate) struct NodeImpl {
     /// Strips the envelope (the header that proposal forwarding adds) from an entry's payload.
     /// `None` unless the group was started with `start_app` or `start_stored`.
     pub(crate) extract_command: Option<ExtractCommand>,
+    /// The entry that had another result here than on the leader before the start, or zero.
+    pub(crate) replay_differed_at: LogIndex,
     pub(crate) env: Env,
     pub(crate) event_loop: Arc<EventLoop>,
     pub(crate) client: Arc<dyn RaftClientService>,
@@ -182,6 +184,7 @@ impl NodeImpl {
             id,
             options,
             extract_command,
+            replay_differed_at: state.replay_differed_at(),
             env,
             event_loop,
             client,

@@ -86,7 +86,9 @@ impl Finding {
     /// Adds several error messages or measurements.
     #[must_use]
     pub fn details(mut self, details: impl IntoIterator<Item = impl ToString>) -> Self {
-        self.details.extend(details.into_iter().map(|detail| detail.to_string()));
+        for detail in details {
+            self.details.extend(detail.to_string().lines().map(str::to_owned));
+        }
         self
     }
 }

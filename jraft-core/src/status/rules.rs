@@ -156,7 +156,11 @@ impl<'a> Subject<'a> {
     /// Names the member that differs, if it alone has applied an entry at which several have
     /// halted. Their own messages would suggest that they are at fault.
     pub(super) fn odd_one_out(&self) -> Option<Finding> {
-        let halted_at = |node: &NodeReport| node.status.halted.as_ref().map(|halted| halted.index);
+        let halted_at = |node: &NodeReport| {
+            let halted = node.status.halted.as_ref()?;
+            // A repair has a reference, so the operator has nothing to choose.
+            (!node.has_fault(ProblemKind::AwaitsRepair)).then_some(halted.index)
+        };
         let index = self.members().filter_map(halted_at).min()?;
         let halted_count = self.members().filter(|node| halted_at(node) == Some(index)).count();
         let applied: Vec<_> = self.members().filter(|node| node.status.applied >= index).collect();

@@ -353,6 +353,22 @@ fn summary_says_when_all_members_have_halted() {
 }
 
 #[test]
+fn odd_one_out_is_named_unless_the_others_await_repair() {
+    let mut inventory = healthy_inventory();
+    node(&mut inventory, "g0", "a:1").status.applied = LogIndex(9);
+    for peer in ["b:1", "c:1"] {
+        let halted = Halted::new(LogIndex(9), Status::new(RaftError::ESTATEMACHINE, "reason"));
+        node(&mut inventory, "g0", peer).status.halted = Some(halted);
+    }
+    assert!(kinds(&inventory).contains(&ProblemKind::Diverged));
+    for peer in ["b:1", "c:1"] {
+        node(&mut inventory, "g0", peer).faults.push(Fault::new(ProblemKind::AwaitsRepair, "x\ny"));
+    }
+    assert_eq!(kinds(&inventory), [ProblemKind::AwaitsRepair]);
+    assert_eq!(assess(&inventory).problems[0].details, ["x", "y"]);
+}
+
+#[test]
 fn unreachable_node_is_unhealthy_only_if_it_is_a_member() {
     let mut inventory = healthy_inventory();
     set_listing(&mut inventory, "c:1", failed(RaftError::EHOSTDOWN));

@@ -31,6 +31,7 @@ impl NodeState {
 
         step.update_timer(TimerKind::Vote, TimerAction::Stop);
         self.leader = Some(self.me().clone());
+        self.record_led_term();
         // Discard what is known about the period without a leader.
         self.no_leader.on_new_leader();
         self.election.vote_latency = VoteLatency::default();

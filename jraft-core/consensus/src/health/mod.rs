@@ -87,8 +87,6 @@ pub(super) struct HealthState {
     /// Set when the state machine has halted.
     pub(super) halt: Option<Halted>,
     pub(super) applied_hashes: AppliedHashes,
-    /// The index at which the members' state machines were found to have different hashes, or zero.
-    pub(super) state_diverged_at: LogIndex,
     /// How far this node has persisted and applied the leader's log.
     pub(super) progress: Progress,
     /// The applied index at the end of the last step.
@@ -118,10 +116,6 @@ impl HealthState {
 
     pub(super) const fn on_log_share(&mut self, share: Option<LogShare>) {
         self.shares.log = share;
-    }
-
-    pub(super) const fn on_state_diverged(&mut self, index: LogIndex) {
-        self.state_diverged_at = index;
     }
 }
 

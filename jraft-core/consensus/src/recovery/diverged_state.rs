@@ -13,6 +13,7 @@
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
+use jraft_spi::storage::RaftMeta;
 use jraft_spi::{Fault, LogIndex, ProblemKind, RaftError, Status, Term};
 
 use crate::effect::{Effect, RepairStep, Step};
@@ -33,7 +34,7 @@ pub enum Evidence {
     /// Its state hash differs. Nothing would show that again after a restart.
     StateHash,
     /// It gets another result than the leader for an entry, and has not applied that entry. A
-    /// restart tries the entry again, possibly with a fixed binary.
+    /// restart tries the entry again, possibly with a fixed binary, before the node serves.
     Replay,
 }
 
@@ -42,6 +43,13 @@ pub enum Evidence {
 pub(crate) struct DivergedState {
     /// The index at which the state hash has differed, or zero. It is persisted.
     pub(crate) hash_differed_at: LogIndex,
+    /// The entry whose replay has differed, until it is applied, or zero. It is persisted.
+    pub(crate) replay_differed_at: LogIndex,
+    /// The end of the last snapshot that this node has received since its start, or zero.
+    pub(super) installed_at: LogIndex,
+    /// The index at which the members' states have differed without a known right one, or zero. It
+    /// is persisted, because the rollout of a fix restarts every member.
+    pub(crate) mismatch_at: LogIndex,
     /// Set from the halt until a snapshot is loaded.
     copy: Option<OldState>,
     /// The first halt that a repair has ended since the node started.
@@ -62,8 +70,9 @@ enum OldState {
 }
 
 impl DivergedState {
-    pub(super) fn new(hash_differed_at: LogIndex) -> Self {
-        Self { hash_differed_at, ..Self::default() }
+    pub(super) fn new(meta: &RaftMeta) -> Self {
+        let &RaftMeta { hash_differed_at, replay_differed_at, mismatch_at, .. } = meta;
+        Self { hash_differed_at, replay_differed_at, mismatch_at, ..Self::default() }
     }
 
     /// Returns the halt with which a node starts whose state had diverged before.
@@ -78,6 +87,19 @@ impl DivergedState {
 }
 
 impl NodeState {
+    /// Records the index of a mismatch that no repair will end, or that there is none.
+    pub(crate) fn on_states_compared(&mut self, mismatch_at: Option<LogIndex>) {
+        if self.state_mismatch() != mismatch_at {
+            self.data.diverged.mismatch_at = mismatch_at.unwrap_or_default();
+            self.mark_meta_changed();
+        }
+    }
+
+    /// Returns the index of the hash check that has first found the current mismatch.
+    pub fn state_mismatch(&self) -> Option<LogIndex> {
+        Some(self.data.diverged.mismatch_at).filter(|index| *index > LogIndex::ZERO)
+    }
+
     /// Halts the state machine at startup, if it had diverged before.
     pub(crate) fn halt_if_state_diverged(&self, step: &mut Step) {
         if let Some(halted) = self.data.diverged.halt_at_start() {
@@ -87,8 +109,11 @@ impl NodeState {
 
     /// Records that the state machine has halted because its state differs from the group's.
     pub(crate) fn on_state_differs(&mut self, halted: Halted, evidence: Evidence, step: &mut Step) {
-        if evidence == Evidence::StateHash && self.data.diverged.hash_differed_at != halted.index {
-            self.data.diverged.hash_differed_at = halted.index;
+        let differed_at = match evidence {
+            Evidence::StateHash => &mut self.data.diverged.hash_differed_at,
+            Evidence::Replay => &mut self.data.diverged.replay_differed_at,
+        };
+        if std::mem::replace(differed_at, halted.index) != halted.index {
             self.mark_meta_changed();
         }
         self.data.diverged.copy = Some(OldState::CopyDue);
@@ -101,7 +126,25 @@ impl NodeState {
         self.data.diverged.copy.is_some() || self.data.diverged.hash_differed_at > LogIndex::ZERO
     }
 
-    /// Starts the copy of a diverged state, if that is due.
+    /// Returns the entry that this node must apply before it serves a read, or zero.
+    pub const fn replay_differed_at(&self) -> LogIndex {
+        self.data.diverged.replay_differed_at
+    }
+
+    /// Returns the end of the last snapshot that this node has received since its start, or zero.
+    pub const fn installed_at(&self) -> LogIndex {
+        self.data.diverged.installed_at
+    }
+
+    /// Advances the repair of a diverged state, at the end of a step.
+    pub(crate) fn advance_own_repair(&mut self, applied: LogIndex, step: &mut Step) {
+        if (LogIndex(1)..=applied).contains(&self.replay_differed_at()) {
+            self.data.diverged.replay_differed_at = LogIndex::ZERO;
+            self.mark_meta_changed();
+        }
+        self.set_state_aside_if_due(step);
+    }
+
     pub(crate) fn set_state_aside_if_due(&mut self, step: &mut Step) {
         let is_due = match &self.data.diverged.copy {
             Some(OldState::CopyDue) => true,
@@ -177,7 +220,9 @@ impl NodeState {
 
     /// Lets this node serve after a restart, even if no repair has come.
     pub(crate) fn trust_state_at_next_start(&mut self) {
-        if std::mem::take(&mut self.data.diverged.hash_differed_at) > LogIndex::ZERO {
+        let DivergedState { hash_differed_at, replay_differed_at, .. } = &mut self.data.diverged;
+        if std::mem::take(hash_differed_at).max(std::mem::take(replay_differed_at)) > LogIndex::ZERO
+        {
             self.mark_meta_changed();
         }
     }

@@ -21,6 +21,7 @@
 //! | `corrupt_database.rs` | a node whose database has a bad page | `corrupt_database.rs` |
 //! | `diverged_state.rs` | a node whose state differs from the group's | `diverged_state.rs` |
 //! | `repair.rs` | how the leader replaces the state of those two | both |
+//! | `own_entries.rs` | which member keeps values that no replay repeats | `diverged_state.rs` |
 //!
 //! `docs/concepts/data-loss.md` lists the cases from the operator's side.
 
@@ -31,6 +32,7 @@ pub(crate) mod history_id;
 pub(crate) mod incarnation;
 pub(crate) mod lone_founder;
 pub(crate) mod lost_database;
+pub mod own_entries;
 pub(crate) mod readmission;
 pub(crate) mod repair;
 
@@ -40,6 +42,7 @@ use jraft_spi::storage::{LogDivergence, RaftMeta};
 use self::diverged_state::DivergedState;
 use self::lone_founder::LoneFounder;
 use self::lost_database::LostDatabase;
+use self::own_entries::OwnEntries;
 use self::readmission::DataLossHistory;
 use super::ids::WriteId;
 use super::snapshot::checkpoint::DatabaseState;
@@ -72,6 +75,7 @@ pub(super) struct DataState {
     /// The first bad page of the database, until that is discarded or replaced.
     pub(super) corruption: Option<String>,
     pub(super) diverged: DivergedState,
+    pub(super) own_entries: OwnEntries,
     /// Whether this node needs a repair, and the last heartbeat of the current leader offered it.
     pub(super) is_repair_offered: bool,
     /// The number of times that each member was readmitted to the quorum after it lost its data.
@@ -104,7 +108,8 @@ impl DataState {
             divergence: meta.divergence.clone(),
             lost_database: lost_database.map(LostDatabase::AtStartup),
             corruption,
-            diverged: DivergedState::new(meta.hash_differed_at),
+            diverged: DivergedState::new(meta),
+            own_entries: OwnEntries::default(),
             is_repair_offered: false,
             data_losses: DataLossHistory::default(),
             lone_founder: LoneFounder::default(),

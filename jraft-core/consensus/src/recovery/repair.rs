@@ -12,7 +12,7 @@
 //!    A node that still has its state then continues with it.
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{Status, Term};
+use jraft_spi::{LogIndex, Status, Term};
 
 use crate::effect::{Effect, Step};
 use crate::leadership::Leadership;
@@ -31,8 +31,9 @@ impl NodeState {
         self.data.is_repair_offered = is_offered && self.needs_repair(now);
     }
 
-    /// Records that a snapshot from the leader is published, and will replace the state.
-    pub(crate) fn on_replacement_published(&mut self, now: MonoTime) {
+    /// Records that the leader's snapshot up to `last` is published, and will replace the state.
+    pub(crate) fn on_replacement_published(&mut self, last: LogIndex, now: MonoTime) {
+        self.data.diverged.installed_at = last;
         self.data.lost_database = None;
         self.data.corruption = None;
         self.data.is_repair_offered = false;

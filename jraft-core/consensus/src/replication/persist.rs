@@ -68,6 +68,8 @@ impl NodeState {
         meta.time_at_boot = self.shared.time.at_boot;
         meta.divergence = self.data.divergence.clone();
         meta.hash_differed_at = self.data.diverged.hash_differed_at;
+        meta.replay_differed_at = self.data.diverged.replay_differed_at;
+        meta.mismatch_at = self.data.diverged.mismatch_at;
         meta
     }
 

@@ -95,11 +95,8 @@ impl NodeState {
     /// diverged.
     pub(crate) fn repairable_divergence_index(&self) -> LogIndex {
         let can_provide_snapshot = self.snapshots.supported && self.health.halt.is_none();
-        if can_provide_snapshot && self.health.state_diverged_at <= self.committed() {
-            self.health.state_diverged_at
-        } else {
-            LogIndex::ZERO
-        }
+        let index = self.data.diverged.mismatch_at;
+        if can_provide_snapshot && index <= self.committed() { index } else { LogIndex::ZERO }
     }
 
     /// Returns whether a snapshot can be saved. That requires snapshot support, a running state

@@ -144,7 +144,7 @@ impl NodeState {
             if let Some(checkpoints) = &mut self.snapshots.checkpoints {
                 checkpoints.replay_until = LogId::NONE;
             }
-            self.on_replacement_published(step.now);
+            self.on_replacement_published(id.index, step.now);
             step.push(Effect::LoadSnapshot(job_id));
         } else {
             self.complete_install(step);

@@ -113,6 +113,30 @@ fn only_a_different_hash_outlasts_a_restart() {
 }
 
 #[test]
+fn different_replay_is_remembered_until_entry_is_applied() {
+    let mut group = new_group();
+    let reason = Status::new(RaftError::ESTATEMACHINE, "other values");
+    let index = group.state(1).committed().next();
+    send(&mut group, 1, Event::StateDiffers(Halted::new(index, reason), Evidence::Replay));
+    group.restart(1);
+    assert_eq!(group.state(1).replay_differed_at(), index);
+    group.propose(0, /* count */ 1);
+    run(&mut group, 1000);
+    assert_eq!(group.state(1).replay_differed_at(), LogIndex::ZERO);
+}
+
+#[test]
+fn only_author_of_entry_keeps_its_own_values() {
+    let mut group = new_group();
+    let last = group.state(0).log.last();
+    (0..3).for_each(|i| group.restart(i));
+    group.elect(1);
+    let owns = |i, id| group.state(i).own_entries().contains(id);
+    assert_eq!([0, 1, 2].map(|i| owns(i, last)), [true, false, false]);
+    assert_eq!([0, 1, 2].map(|i| owns(i, group.state(1).log.last())), [false, true, false]);
+}
+
+#[test]
 fn forced_configuration_lets_last_member_serve_after_restart() {
     let mut group = new_group();
     diverge(&mut group, 1, Evidence::StateHash);

@@ -173,7 +173,7 @@ impl Group {
         self.step(0, |state, step| {
             state.snapshots.supported = true;
             state.snapshots.no_save_before = step.now + Duration::from_secs(3600);
-            state.handle_event(Event::StateDiverged(LogIndex(index)), step);
+            state.handle_event(Event::StateDiverged(Some(LogIndex(index))), step);
         });
     }
 

@@ -18,6 +18,7 @@ use rusqlite::{Connection, ErrorCode, Params, Statement};
 use super::bindable::bindable;
 use super::connection::pragma;
 use super::errors::{io_error, sql_error};
+use super::rules::internal;
 use super::{sql, statistics};
 use crate::files::{ExportHeader, read_array, read_field, write_field};
 
@@ -216,7 +217,7 @@ impl Table {
 pub(super) fn row_id_alias(db: &Connection, table: &str) -> rusqlite::Result<String> {
     let query = "SELECT column1 FROM (VALUES ('rowid'), ('_rowid_'), ('oid'))
                  WHERE column1 NOT IN (SELECT lower(name) FROM pragma_table_xinfo(?1, 'main'))";
-    db.query_row(query, [table], |row| row.get(0))
+    db.query_row(&internal(query), [table], |row| row.get(0))
 }
 
 /// Runs a query whose parameter is `table`, and quotes the names that it returns.

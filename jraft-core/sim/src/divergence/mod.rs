@@ -40,6 +40,16 @@ impl World {
         self.set_flaw(host, Flaw::OtherFeeFor(self.seen.lock().last_number + 1));
     }
 
+    fn make_leader(&self, host: usize) {
+        self.within(60, "all members must be ready", Self::is_ready);
+        let leader = self.current_leader();
+        let node = self.node(leader).expect("the leader runs");
+        let target = self.node(host).map(|node| node.id().clone());
+        let transfer = async move { drop(node.transfer_leadership(target, TICK * 50).await) };
+        self.hosts[leader].env().spawn_on_loop("transfer", transfer);
+        self.within(10, "the transfer must succeed", |world| world.leader() == Some(host));
+    }
+
     fn repaired_hosts(&self) -> Vec<usize> {
         self.all().filter(|host| self.has_fault(*host, Repaired)).collect()
     }
@@ -113,6 +123,89 @@ fn changed_row_is_repaired_after_periodic_check() {
         world.check_equal();
         assert_eq!(world.repaired_hosts(), [victim]);
     }
+}
+
+#[test]
+fn follower_with_changed_row_is_repaired_even_if_it_has_become_leader() {
+    let mut world = World::running(Kind::Sqlite, 3, /* seed */ 1);
+    let victim = world.follower();
+    world.shut_down(victim);
+    world.hosts[victim].binary.change_row().unwrap();
+    world.start(victim);
+    world.make_leader(victim);
+    let is_repaired = |world: &World| world.has_fault(victim, Repaired);
+    world.within(PERIODIC_CHECK_SECONDS, "the leader must be repaired", is_repaired);
+    world.check_equal();
+    assert_eq!(world.repaired_hosts(), [victim]);
+}
+
+#[test]
+fn halted_follower_changes_no_acknowledged_value_after_restart_of_all() {
+    for seed in 1..=4 {
+        let mut world = World::running(Kind::Sqlite, 3, seed);
+        let victim = world.follower();
+        world.set_flaw(victim, Flaw::OtherFee);
+        world.run_for(10);
+        world.seen.lock().is_paused = true;
+        world.run_for(2);
+        world.all().for_each(|host| world.crash(host));
+        // The member that starts first usually wins the election.
+        world.start(victim);
+        world.run_for(1);
+        world.all().filter(|host| *host != victim).for_each(|host| world.start(host));
+        world.run_for(PERIODIC_CHECK_SECONDS);
+        world.check_equal();
+    }
+}
+
+#[test]
+fn copy_of_diverged_leader_makes_no_majority() {
+    let mut world = World::running(Kind::App, 3, /* seed */ 1);
+    let wiped = world.follower();
+    world.hosts[world.current_leader()].process.change_state.notify_one();
+    world.wipe(wiped);
+    world.start(wiped);
+    world.within(PERIODIC_CHECK_SECONDS, "it must be reported", |world| world.any_has(&[Diverged]));
+    world.run_for(PERIODIC_CHECK_SECONDS);
+    assert_eq!(world.repair_count(), 0);
+}
+
+#[test]
+fn member_that_returns_to_idle_group_is_checked() {
+    for mut world in worlds(&[Kind::App, Kind::Sqlite]).step_by(2) {
+        let victim = world.follower();
+        world.seen.lock().is_paused = true;
+        world.run_for(PERIODIC_CHECK_SECONDS);
+        world.shut_down(victim);
+        if world.kind == Kind::Sqlite {
+            world.hosts[victim].binary.change_row().unwrap();
+        }
+        world.start(victim);
+        world.hosts[victim].process.change_state.notify_one();
+        let is_repaired = |world: &World| world.has_fault(victim, Repaired);
+        world.within(PERIODIC_CHECK_SECONDS, "the member must be repaired", is_repaired);
+    }
+}
+
+#[test]
+fn report_without_majority_outlasts_restarts_until_members_are_equal() {
+    let mut world = World::running(Kind::App, 3, /* seed */ 1);
+    world.all().for_each(|host| world.set_flaw(host, Flaw::Clock(host as u32)));
+    let is_reported = |world: &World| world.any_has(&[Diverged]);
+    world.within(PERIODIC_CHECK_SECONDS, "the clock must be reported", is_reported);
+    world.seen.lock().is_paused = true;
+    world.roll_out_fix();
+    world.check(is_reported(&world), "a fixed binary alone must not end the report");
+
+    world.run_for(PERIODIC_CHECK_SECONDS);
+    let leader = world.current_leader();
+    for host in world.all().filter(|host| *host != leader) {
+        world.wipe(host);
+        world.start(host);
+        world.run_for(10);
+    }
+    world.within(PERIODIC_CHECK_SECONDS, "the report must end", |world| !is_reported(world));
+    world.check_equal();
 }
 
 #[test]

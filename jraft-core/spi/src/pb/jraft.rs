@@ -188,6 +188,10 @@ pub struct StablePbMeta {
     pub confirmed_as: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "116")]
     pub hash_differed_at: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "117")]
+    pub mismatch_at: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "118")]
+    pub replay_differed_at: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "120")]
     pub boot_id: ::core::option::Option<u64>,
     #[prost(sint64, optional, tag = "121")]

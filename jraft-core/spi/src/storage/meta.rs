@@ -72,6 +72,13 @@ pub struct RaftMeta {
     /// clears this, the node's state machine is halted.
     #[doc(hidden)]
     pub hash_differed_at: LogIndex,
+    /// The index at which the members' states have differed without a known right one, or 0.
+    #[doc(hidden)]
+    pub mismatch_at: LogIndex,
+    /// The entry for which the node's replay had another result than the leader, or 0. The node
+    /// serves no reads until it has applied that entry.
+    #[doc(hidden)]
+    pub replay_differed_at: LogIndex,
     /// The group time at which the machine of a single voter booted.
     #[doc(hidden)]
     pub time_at_boot: Option<TimeAtBoot>,
@@ -141,6 +148,8 @@ impl RaftMeta {
             start_method: self.start_method.map(|method| method as u64),
             confirmed_as: self.confirmed_as.as_ref().map(PeerId::to_string),
             hash_differed_at: Some(self.hash_differed_at.0).filter(|index| *index != 0),
+            mismatch_at: Some(self.mismatch_at.0).filter(|index| *index != 0),
+            replay_differed_at: Some(self.replay_differed_at.0).filter(|index| *index != 0),
             boot_id: self.time_at_boot.map(|time| time.boot_id),
             time_at_boot_us: self.time_at_boot.map(|time| time.micros),
             checksum: None,
@@ -174,6 +183,8 @@ impl RaftMeta {
         meta.lost_data = message.lost_data.unwrap_or_default();
         meta.min_last_index = LogIndex(message.min_last_index.unwrap_or_default());
         meta.hash_differed_at = LogIndex(message.hash_differed_at.unwrap_or_default());
+        meta.mismatch_at = LogIndex(message.mismatch_at.unwrap_or_default());
+        meta.replay_differed_at = LogIndex(message.replay_differed_at.unwrap_or_default());
         if let Some(number) = message.start_method {
             let unknown = || malformed(format!("unknown start method {number}"));
             meta.start_method = Some(StartMethod::from_number(number).ok_or_else(unknown)?);
@@ -237,6 +248,8 @@ mod tests {
             start_method: Some(StartMethod::App),
             confirmed_as: Some("d:1".parse().unwrap()),
             hash_differed_at: LogIndex(4),
+            mismatch_at: LogIndex(3),
+            replay_differed_at: LogIndex(2),
             time_at_boot: Some(TimeAtBoot { boot_id: 10, micros: -11 }),
             divergence: Some(LogDivergence { leader: "c:1".parse().unwrap(), index: LogIndex(8) }),
         }
@@ -255,10 +268,15 @@ mod tests {
             \x63\x3a\x31\xb8\x06\x08\xc8\x06\x05\xc8\x06\x04\xd2\x06\x03\x62\
             \x3a\x31\xd8\x06\x02\xe8\x06\x02\xf8\x06\x01\x80\x07\x06\
             \x8a\x07\x03\x64\x3a\x31\xc0\x07\x0a\xc8\x07\x15\xe5\x06\x84\x4f\xcd\x10";
-        let first_fields = RaftMeta { hash_differed_at: LogIndex::ZERO, ..all_fields() };
+        let first_fields = RaftMeta {
+            hash_differed_at: LogIndex::ZERO,
+            mismatch_at: LogIndex::ZERO,
+            replay_differed_at: LogIndex::ZERO,
+            ..all_fields()
+        };
         assert_eq!(first_fields.encode(), expected);
         let bytes = all_fields().encode();
-        assert_eq!(&bytes[expected.len() - 12..][..3], b"\xa0\x07\x04");
+        assert_eq!(&bytes[expected.len() - 12..][..9], b"\xa0\x07\x04\xa8\x07\x03\xb0\x07\x02");
     }
 
     #[test]

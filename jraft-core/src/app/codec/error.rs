@@ -56,6 +56,11 @@ pub(crate) enum EncodeError {
          and lift any `version_limit`"
     )]
     NeedsMarks(u32),
+    #[error(
+        "it contains a value like `Some(None)`, and a field that cannot read the marks for that \
+         ({0}): remove `deserialize_with` from its double options"
+    )]
+    MarksNotReadable(CodecError),
 }
 
 const CHECK_TYPES: &str = "check its untagged enums, flattened options and custom serde code";

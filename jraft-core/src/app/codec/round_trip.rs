@@ -54,6 +54,11 @@ pub(super) fn choose_form<T: Serialize>(
     match check(Encoded::unmarked(body)) {
         Ok(()) => Ok(Form::Plain),
         Err(error) if written.marks.is_empty() => Err(error),
-        Err(_) => check(Encoded { marks: &written.marks, body }).map(|()| Form::Marked),
+        Err(plain_error) => match (plain_error, check(Encoded { marks: &written.marks, body })) {
+            (EncodeError::Changed, Err(EncodeError::Undecodable(error))) => {
+                Err(EncodeError::MarksNotReadable(error))
+            }
+            (_, result) => result.map(|()| Form::Marked),
+        },
     }
 }

@@ -130,11 +130,11 @@ pub trait Store: Send + Sync + 'static {
     /// error may have that kind, which Rust also gives to `EINVAL`.
     fn replay(&self, transaction: &Self::Transaction, writes: &[u8]) -> io::Result<()>;
 
-    /// Like [`replay`](Self::replay), on the member whose data is right by definition: the leader,
-    /// or one that restores a backup. The default calls `replay`.
-    ///
+    /// Like [`replay`](Self::replay), on the member whose data is right by definition: the one
+    /// that has recorded `writes`, or one that restores a backup.
     /// A store that compares the values it computes with the recorded ones must accept other values
-    /// here. No member could otherwise apply an entry whose values depend on a clock.
+    /// here. No member could otherwise apply an entry whose values depend on a clock. The default
+    /// calls `replay`.
     ///
     /// # Errors
     /// Fails like `replay`.

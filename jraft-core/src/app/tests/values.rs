@@ -169,7 +169,8 @@ fn marked_reply_and_state_are_refused_until_the_log_records_their_version() {
         let error = service.handle().propose(true).await.unwrap_err();
         assert!(matches!(error, Error::ReplyUnavailable { .. }), "{error}");
         let snapshot = service.node().snapshot().await.unwrap_err().to_string();
-        for text in [error.to_string(), snapshot, faults(service.node(), ProblemKind::AppFailure)] {
+        for text in [error.to_string(), snapshot, faults(service.node(), ProblemKind::SaveStalled)]
+        {
             assert!(text.contains("needs protocol version 3"), "{text}");
         }
 
@@ -178,7 +179,7 @@ fn marked_reply_and_state_are_refused_until_the_log_records_their_version() {
         assert_eq!(service.handle().propose(true).await.unwrap(), Some(()));
         sleep_ms(60_000).await;
         service.node().snapshot().await.unwrap();
-        assert_eq!(faults(service.node(), ProblemKind::AppFailure), "");
+        assert_eq!(faults(service.node(), ProblemKind::SaveStalled), "");
     });
 }
 
@@ -297,7 +298,7 @@ fn state_at_the_depth_limit_loads_and_a_deeper_one_is_reported() {
             assert_eq!(service.handle().read(Link::depth).await.unwrap(), usize::from(previous));
             service.handle().propose(depth).await.unwrap_err();
             let error = service.node().snapshot().await.unwrap_err().to_string();
-            for text in [error, faults(service.node(), ProblemKind::AppFailure)] {
+            for text in [error, faults(service.node(), ProblemKind::SaveStalled)] {
                 assert!(text.contains("nested more than 1023 levels deep"), "{text}");
             }
             // The last handle drops the state on this thread.
@@ -315,7 +316,7 @@ fn initial_state_may_need_marks() {
         let host = TestHost::new();
         let builder = host.builder("a:1", THREE).snapshot_storage(MemorySnapshotStorage::new());
         let service = builder.start_app(Echo(vec![Some(())])).await.unwrap();
-        assert!(!service.node().report().has_fault(ProblemKind::AppFailure));
+        assert!(!service.node().report().has_fault(ProblemKind::SaveStalled));
         host.runtime.shutdown().await.unwrap();
     });
 }

@@ -67,7 +67,7 @@ impl HashProgress {
             return None;
         }
         if let Some(halted) = &self.halted {
-            return Some(format!("state machine halted: {}", halted.reason.message()));
+            return Some(halted.reason.message().to_owned());
         }
         (self.applied >= index).then(|| {
             format!("skipped index {index} through a snapshot or a restart; retry the check")
@@ -186,6 +186,6 @@ mod tests {
         let error = Status::new(RaftError::ESTATEMACHINE, "bad command");
         progress.halted = Some(Halted::new(LogIndex(10), error));
         let reason = progress.unavailable_reason(LogIndex(11));
-        assert_eq!(reason.unwrap(), "state machine halted: bad command");
+        assert_eq!(reason.unwrap(), "bad command");
     }
 }

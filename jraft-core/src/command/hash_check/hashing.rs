@@ -46,6 +46,7 @@ impl LibraryState {
         let metadata = self.hashed_metadata();
         let entries = self.has_digests().then_some(self.sums.entries);
         let engine = self.forwarding.app_info.status.database_engine();
+        let copied_at = member.copied_at();
         let hashes = Arc::clone(&self.forwarding.hashes);
         let clock = Arc::clone(&env.clock);
         let pause = clock.now().since(started_at);
@@ -53,7 +54,7 @@ impl LibraryState {
             let resumed_at = clock.now();
             let (hash, shapes) = compute_hash(save, depth, app_version, &metadata);
             hashes.record_cost(depth, pause + clock.now().since(resumed_at));
-            hashes.put(index, hash, Some(HashContext { entries, engine, shapes }));
+            hashes.put(index, hash, Some(HashContext { entries, copied_at, engine, shapes }));
         };
         env.spawn.spawn("state hash", &SpawnTarget::Pool, Box::pin(task));
         Ok(())

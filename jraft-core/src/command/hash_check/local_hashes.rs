@@ -39,13 +39,14 @@ pub(super) struct History {
     pub(super) thorough_cost: Duration,
     /// Whether the state may have changed since the last check.
     pub(super) has_changed: bool,
+    /// Whether a checker has received the result of the last check.
+    pub(super) is_collected: bool,
     /// Whether replies have differed since the last thorough check.
     pub(super) is_suspect: bool,
-    /// Whether the last check has told members to halt. One may have missed that, or have crashed
-    /// before it has persisted it.
-    pub(super) is_verdict_unconfirmed: bool,
-    /// The check that has first found a mismatch which no repair will end.
-    pub(super) diverged_at: Option<LogIndex>,
+    /// Whether the last check has left a question open, which the next should answer soon.
+    pub(super) is_follow_up_due: bool,
+    /// The last check after which no member was left with another state.
+    pub(super) matched_at: LogIndex,
 }
 
 impl LocalHashes {
@@ -59,7 +60,8 @@ impl LocalHashes {
         self.update_history(|history| {
             history.last_at = Some(now);
             history.has_changed = false;
-            history.is_verdict_unconfirmed = false;
+            history.is_collected = false;
+            history.is_follow_up_due = false;
             if depth == CheckDepth::Thorough {
                 history.last_thorough_at = Some(now);
                 history.is_suspect = false;
@@ -100,8 +102,11 @@ impl LocalHashes {
         local.recent = Recent { loaded: last, ..Recent::default() };
     }
 
-    pub(super) fn all(&self) -> (StateHashes, BTreeMap<LogIndex, HashContext>) {
-        let hashes = &self.0.lock().hashes;
+    /// Returns the recent hashes for a checker.
+    pub(super) fn collect(&self) -> (StateHashes, BTreeMap<LogIndex, HashContext>) {
+        let Local { hashes, history, .. } = &mut *self.0.lock();
+        history.is_collected =
+            hashes.last_key_value().is_some_and(|(_, (hash, _))| *hash != StateHash::Pending);
         let contexts = hashes.iter().filter_map(|(index, (_, own))| Some((*index, own.clone()?)));
         let states = hashes.iter().map(|(index, (hash, _))| (*index, hash.clone()));
         (states.collect(), contexts.collect())

@@ -40,7 +40,7 @@ impl HashCheckProcessor {
 
     fn progress(&self) -> HashProgress {
         let status = self.member.node.status();
-        let (hashes, contexts) = self.member.forwarding.hashes.all();
+        let (hashes, contexts) = self.member.forwarding.hashes.collect();
         HashProgress { applied: status.applied, halted: status.halted, hashes, contexts }
     }
 

@@ -1,6 +1,6 @@
 //! The leader's comparison of the members' recent [sums](super::sums) with its own.
 //!
-//! It finds a different reply or entry within seconds, and costs nothing in an idle group.
+//! It finds a different reply or entry within seconds, and pauses while the group is idle.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::DIGESTS_SINCE;
 use super::checker::HashCheckRequest;
+use super::local_hashes::History;
 use super::result::OTHER_ENTRIES_HINT;
 use super::schedule::TICK;
 use super::sums::{Interval, Recent};
@@ -29,6 +30,9 @@ pub(super) struct MemberSums {
     /// Read before `recent`, which therefore includes the commands up to this index.
     applied: LogIndex,
     is_halted: bool,
+    has_changed: bool,
+    is_collected: bool,
+    copied_at: LogIndex,
     app_version: u32,
     engine: Option<String>,
     recent: Recent,
@@ -38,9 +42,13 @@ impl MemberSums {
     pub(super) fn of(member: &Member) -> Self {
         let view = &member.node.inner().view;
         let app_info = &member.forwarding.app_info;
+        let History { has_changed, is_collected, .. } = member.forwarding.hashes.history();
         Self {
             applied: view.applied(),
             is_halted: view.halt_reason().is_some(),
+            has_changed,
+            is_collected,
+            copied_at: member.copied_at(),
             app_version: app_info.version,
             engine: app_info.status.database_engine(),
             recent: member.forwarding.hashes.recent(),
@@ -64,6 +72,32 @@ impl MemberSums {
         };
         self.shared_with(other).filter(differs).map(|[own, _]| own)
     }
+}
+
+/// Returns the sums of each other member, or `None` if it has not responded in time.
+async fn collect_sums(leader: &Member) -> BTreeMap<PeerId, Option<MemberSums>> {
+    let status = leader.node.status();
+    let checker = &leader.checker();
+    let mut requests = Vec::new();
+    for peer in status.members().filter(|peer| **peer != status.id) {
+        requests.push(async move {
+            let request = checker.call(peer, &HashCheckRequest::Recent);
+            (peer.clone(), checker.env.timeout(TICK, request).await.and_then(Result::ok))
+        });
+    }
+    join_all(requests).await.into_iter().collect()
+}
+
+/// Returns whether a running member has a state that no check has seen. In an idle group, that is
+/// one that has joined or restarted, or has missed the last check.
+pub(super) async fn has_unchecked_member(leader: &Member) -> bool {
+    if leader.node.inner().common_protocol_version() < DIGESTS_SINCE {
+        return false;
+    }
+    let others = collect_sums(leader).await.into_values().flatten();
+    others
+        .chain([MemberSums::of(leader)])
+        .any(|sums| (sums.has_changed || !sums.is_collected) && !sums.is_halted)
 }
 
 /// The replies in which one member has differed from the leader.
@@ -111,7 +145,7 @@ impl Comparison {
             return;
         }
 
-        let responses = self.collect().await;
+        let responses = collect_sums(&self.leader).await;
         let own = MemberSums::of(&self.leader);
         let holds_for_all = |condition: &dyn Fn(&MemberSums) -> bool| {
             responses.values().all(|sums| sums.as_ref().is_some_and(condition))
@@ -126,25 +160,22 @@ impl Comparison {
         self.different_entries.retain(|peer, _| responses.contains_key(peer));
         for (peer, sums) in responses {
             let Some(sums) = sums else { continue };
+            self.follow_up_if_needed(&sums);
             self.compare_entries(&peer, &own, &sums);
             self.compare_replies(peer, &own, &sums);
         }
         self.report();
     }
 
-    /// Returns the sums of each other member, or `None` if it has not responded in time.
-    async fn collect(&self) -> BTreeMap<PeerId, Option<MemberSums>> {
-        let status = self.leader.node.status();
-        let checker = self.leader.checker();
-        let checker = &checker;
-        let mut requests = Vec::new();
-        for peer in status.members().filter(|peer| **peer != status.id) {
-            requests.push(async move {
-                let request = checker.call(peer, &HashCheckRequest::Recent);
-                (peer.clone(), checker.env.timeout(TICK, request).await.and_then(Result::ok))
-            });
+    /// Has a member checked soon whose state a majority may need: a new copy counts only after a
+    /// match, and a member that has missed a mismatch may decide it.
+    fn follow_up_if_needed(&self, sums: &MemberSums) {
+        let hashes = &self.leader.forwarding.hashes;
+        let is_new_copy = sums.copied_at > hashes.last_check().unwrap_or_default();
+        let may_decide = !sums.is_collected && self.leader.node.inner().state_mismatch().is_some();
+        if (is_new_copy || may_decide) && !sums.is_halted {
+            hashes.update_history(|history| history.is_follow_up_due = true);
         }
-        join_all(requests).await.into_iter().collect()
     }
 
     fn compare_entries(&mut self, peer: &PeerId, own: &MemberSums, sums: &MemberSums) {

@@ -19,6 +19,8 @@ pub(crate) struct HashContext {
     /// The [sum](super::sums) of all entries so far. `None` before the protocol version that has
     /// it. Until then, hashes depend on the order of maps.
     pub(crate) entries: Option<u64>,
+    /// The end of the snapshot that the member has received since all last matched, or zero.
+    pub(crate) copied_at: LogIndex,
     /// The database library of a `StoredApp`.
     pub(crate) engine: Option<String>,
     /// The structs in the state of an `App`.
@@ -137,18 +139,27 @@ impl HashCheck {
 
     /// Returns a member that is known to have the right state, given the status of the `leader`.
     ///
-    /// The state of a leader with a database has produced the acknowledged replies and all later
-    /// writes. Every member of an `App` computes its own, so only a majority shows what is right.
+    /// That is one of a majority, or else a leader with a database, whose state has produced the
+    /// acknowledged replies and writes. Even such a leader yields to a majority, which has stored
+    /// all those writes too, while it may have lost rows before it was elected.
     pub(super) fn reference(&self, leader: &NodeStatus, has_database: bool) -> Option<&PeerId> {
-        let is_reference = |peer: &&PeerId| {
-            let has_same_hash = |voter: &PeerId| self.members.get(voter) == self.members.get(peer);
-            if has_database { **peer == leader.id } else { leader.is_quorum(has_same_hash) }
-        };
+        let has_majority = |peer: &&PeerId| leader.is_quorum(|voter| self.confirms(voter, peer));
+        let leads_database = |peer: &&PeerId| has_database && **peer == leader.id;
+        let peers = || self.members.keys();
         // The snapshot for a repair comes from the leader, or its successor if it is wrong too.
-        self.members.keys().find(is_reference).filter(|reference| {
+        peers().find(has_majority).or_else(|| peers().find(leads_database)).filter(|reference| {
             self.are_comparable(reference, &leader.id)
                 && self.have_same_entries(reference, &leader.id)
         })
+    }
+
+    /// Returns whether `voter` has computed the state of `peer` by itself. If it has received its
+    /// state later than a member that differs, it may only have copied the error.
+    fn confirms(&self, voter: &PeerId, peer: &PeerId) -> bool {
+        let copied_at = |member| self.contexts.get(member).map(|context| context.copied_at);
+        self.are_comparable(voter, peer)
+            && self.members[voter] == self.members[peer]
+            && self.differing_from(peer).all(|other| copied_at(voter) <= copied_at(other))
     }
 
     /// Returns the members whose state may be replaced with that of `reference`. One with other
@@ -240,6 +251,10 @@ impl fmt::Display for HashCheck {
             [peers] if peers.len() == 1 => {
                 write!(f, "only {} returned a state hash at index {index}", peers[0])?;
             }
+            [peers] if !self.is_consistent() => {
+                let peers = format_peers(peers);
+                write!(f, "only {peers} returned a state hash at index {index}; theirs match")?;
+            }
             [peers] => write!(f, "{} have the same state at index {index}", format_peers(peers))?,
             [largest, others @ ..] if self.has_diverged() => {
                 self.write_divergence(f, largest, others)?;
@@ -263,7 +278,8 @@ impl fmt::Display for HashCheck {
 
 const DIVERGENCE_HINT: &str = ". Check that all members run the same binary and started from the \
     same state and migrations, and that SQL functions and the `apply` of an `App` do not depend \
-    on clocks, random numbers or `HashMap` order. See docs/tasks/divergence.md#state-divergence";
+    on clocks, random numbers, `HashMap` order or `#[serde(skip)]` fields. See \
+    docs/tasks/divergence.md#state-divergence";
 pub(super) const OTHER_ENTRIES_HINT: &str = ". The members have applied different entries, so each \
     may have the only copy of a write. See docs/tasks/divergence.md#different-entries";
 const OTHER_BINARIES: &str = "the members' binaries have different fields in the state, or \
@@ -324,7 +340,8 @@ mod tests {
         let missing = BTreeMap::from([(LogIndex(1), StateHash::Unavailable("timeout".into()))]);
         let check = check(1, [hashes(1, &["z"]), hashes(1, &["z"]), missing]);
         assert!(!check.has_diverged() && !check.is_consistent());
-        assert_eq!(check.to_string(), "a:1 and b:1 have the same state at index 1\nc:1: timeout");
+        let expected = "only a:1 and b:1 returned a state hash at index 1; theirs match";
+        assert_eq!(check.to_string(), format!("{expected}\nc:1: timeout"));
     }
 
     #[test]
@@ -342,6 +359,23 @@ mod tests {
         check.contexts.get_mut(&peer("b:1")).unwrap().engine = Some("SQLite 4".to_owned());
         assert!(!check.has_diverged() && !check.is_consistent());
         assert_eq!(check.to_string(), OTHER_BINARIES);
+    }
+
+    #[test]
+    fn majority_counts_without_later_copies() {
+        let reference = |copies: [u64; 3], leader: &str, has_database| {
+            let mut check = check(1, [hashes(1, &["x"]), hashes(1, &["x"]), hashes(1, &["y"])]);
+            for (context, index) in check.contexts.values_mut().zip(copies) {
+                context.copied_at = LogIndex(index);
+            }
+            let mut status = NodeStatus::new("g".parse().unwrap(), peer(leader));
+            status.conf = "a:1,b:1,c:1".parse().unwrap();
+            check.reference(&status, has_database).cloned()
+        };
+        assert_eq!(reference([0, 0, 0], "c:1", true), Some(peer("a:1")));
+        assert_eq!(reference([0, 5, 5], "a:1", false), Some(peer("a:1")));
+        assert_eq!(reference([0, 5, 0], "a:1", false), None);
+        assert_eq!(reference([0, 5, 0], "c:1", true), Some(peer("c:1")));
     }
 
     #[test]

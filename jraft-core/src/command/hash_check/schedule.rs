@@ -6,7 +6,7 @@ use jraft_spi::Term;
 use jraft_spi::env::MonoTime;
 
 use super::local_hashes::History;
-use super::recent::Comparison;
+use super::recent::{Comparison, has_unchecked_member};
 use super::verdict::run_check;
 use crate::command::member::Member;
 use crate::state_machine::CheckDepth;
@@ -16,8 +16,8 @@ use crate::timer::random_in;
 pub(super) const TICK: Duration = Duration::from_secs(2);
 /// The interval between the checks of a small state that changes.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(60);
-/// The delay of the check that confirms a repair.
-const CONFIRMATION_DELAY: Duration = Duration::from_secs(10);
+/// The delay of a check that follows up on another, as after a repair.
+const FOLLOW_UP_DELAY: Duration = Duration::from_secs(10);
 /// The checks of all groups of a process take at most this fraction of one processor, inverted.
 const COST_FACTOR: u32 = 40;
 /// The maximum delay before a process first verifies its databases. With the option's value, one
@@ -38,15 +38,24 @@ pub(crate) fn spawn_checks(leader: &Member, term: Term) {
         max_interval,
         change_interval: random_in(CHANGE_INTERVAL, spread, stream).min(max_interval),
         has_database: leader.forwarding.app_info.has_store,
+        has_mismatch: false,
         last_early_at: None,
+        last_survey_at: None,
     };
 
     let member = leader.clone();
     node.env.spawn_on_loop("periodic hash check", async move {
         let node = member.node.inner();
+        let hashes = &member.forwarding.hashes;
         while is_leader_after(&member, term, TICK.min(max_interval)).await {
-            let history = member.forwarding.hashes.history();
+            if schedule.is_survey_due(&hashes.history(), node.env.clock.now())
+                && has_unchecked_member(&member).await
+            {
+                hashes.update_history(|history| history.has_changed = true);
+            }
+            let history = hashes.history();
             let group_count = node.event_loop.limits.node_count();
+            schedule.has_mismatch = node.state_mismatch().is_some();
             let due = schedule.due(&history, group_count, node.env.clock.now());
             // A quick check only compares, so it needs another member.
             let is_useful = |depth: &CheckDepth| {
@@ -79,11 +88,24 @@ struct Schedule {
     max_interval: Duration,
     change_interval: Duration,
     has_database: bool,
+    /// Whether a check has found a mismatch that no repair will end.
+    has_mismatch: bool,
     /// When different replies have last started a check.
     last_early_at: Option<MonoTime>,
+    last_survey_at: Option<MonoTime>,
 }
 
 impl Schedule {
+    /// Returns whether to ask the members of an idle group if they need a check.
+    fn is_survey_due(&mut self, history: &History, now: MonoTime) -> bool {
+        let last = self.last_survey_at.max(history.last_at).unwrap_or(history.started_at);
+        let is_due = !history.has_changed && now.since(last) >= self.change_interval;
+        if is_due {
+            self.last_survey_at = Some(now);
+        }
+        is_due
+    }
+
     /// Returns the check to start at `now`, in a process with `group_count` groups.
     fn due(&mut self, history: &History, group_count: usize, now: MonoTime) -> Option<CheckDepth> {
         let factor = u32::try_from(group_count).unwrap_or(u32::MAX).saturating_mul(COST_FACTOR);
@@ -103,14 +125,15 @@ impl Schedule {
         }
 
         // A quick check would only find that mismatch again.
-        let (depth, interval) = match history.diverged_at {
-            Some(_) => (CheckDepth::Thorough, thorough_interval),
-            None => (CheckDepth::Quick, interval_for(history.quick_cost)),
+        let (depth, cost) = match self.has_mismatch {
+            true => (CheckDepth::Thorough, history.thorough_cost),
+            false => (CheckDepth::Quick, history.quick_cost),
         };
         let age = now.since(history.last_at.unwrap_or(history.started_at));
-        let confirmation_delay = CONFIRMATION_DELAY.max(history.quick_cost.saturating_mul(factor));
-        let is_due = (history.has_changed && age >= interval)
-            || (history.is_verdict_unconfirmed && age >= confirmation_delay);
+        let follow_up_delay = FOLLOW_UP_DELAY.max(cost.saturating_mul(factor));
+        // A mismatch can end without a command, as when a member is removed.
+        let is_due = ((history.has_changed || self.has_mismatch) && age >= interval_for(cost))
+            || (history.is_follow_up_due && age >= follow_up_delay);
         is_due.then_some(depth)
     }
 
@@ -138,7 +161,9 @@ mod tests {
             max_interval,
             change_interval: CHANGE_INTERVAL,
             has_database,
+            has_mismatch: false,
             last_early_at: None,
+            last_survey_at: None,
         }
     }
 

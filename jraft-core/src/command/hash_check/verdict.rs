@@ -36,9 +36,18 @@ impl Member {
 
     /// Records a mismatch that no repair will end, or with `None` that there is none.
     pub(super) fn record_divergence(&self, divergence: Option<(LogIndex, String)>) {
-        let index = divergence.as_ref().map(|(index, _)| *index);
-        self.forwarding.hashes.update_history(|history| history.diverged_at = index);
+        let hashes = &self.forwarding.hashes;
+        if let Some(index) = hashes.last_check().filter(|_| divergence.is_none()) {
+            hashes.update_history(|history| history.matched_at = index);
+        }
         self.node.inner().record_state_divergence(divergence);
+    }
+
+    /// Returns the end of the snapshot that this member has received since all matched, or zero.
+    pub(super) fn copied_at(&self) -> LogIndex {
+        let installed_at = self.node.inner().installed_at();
+        let is_confirmed = installed_at < self.forwarding.hashes.history().matched_at;
+        if is_confirmed { LogIndex::ZERO } else { installed_at }
     }
 }
 
@@ -56,10 +65,10 @@ pub(super) async fn start_check(leader: &Member, depth: CheckDepth) -> Result<Lo
 pub(super) async fn run_check(leader: &Member, depth: CheckDepth) {
     if depth == CheckDepth::Quick && leader.has_digests() {
         let Ok(entry) = start_check(leader, depth).await else { return };
-        let check = collect(leader, &leader.node.status(), entry.index).await;
+        let status = leader.node.status();
+        let check = collect(leader, &status, entry.index).await;
         if !check.has_diverged() {
-            record_obstacle(leader, &check);
-            return;
+            return conclude_without_mismatch(leader, &status, &check).await;
         }
         leader.forwarding.hashes.update_history(|history| history.has_changed = true);
     }
@@ -80,13 +89,10 @@ async fn collect(leader: &Member, status: &NodeStatus, index: LogIndex) -> HashC
 pub(super) async fn judge(leader: &Member, entry: LogId) {
     let status = leader.node.status();
     let check = collect(leader, &status, entry.index).await;
-    record_obstacle(leader, &check);
     if !check.has_diverged() {
-        if check.is_consistent() {
-            end_report(leader, &status).await;
-        }
-        return;
+        return conclude_without_mismatch(leader, &status, &check).await;
     }
+    record_obstacle(leader, &check);
 
     let has_database = leader.forwarding.app_info.has_store;
     let reference = check.reference(&status, has_database);
@@ -105,6 +111,13 @@ pub(super) async fn judge(leader: &Member, entry: LogId) {
     }
 }
 
+async fn conclude_without_mismatch(leader: &Member, status: &NodeStatus, check: &HashCheck) {
+    record_obstacle(leader, check);
+    if check.is_consistent() {
+        end_report(leader, status).await;
+    }
+}
+
 /// Halts the members that differ from `reference`.
 async fn repair(leader: &Member, check: &HashCheck, reference: &PeerId, entry: LogId) {
     let LogId { index, term } = entry;
@@ -113,7 +126,8 @@ async fn repair(leader: &Member, check: &HashCheck, reference: &PeerId, entry: L
     let others = check.repairable(reference).filter(|peer| *peer != me).collect::<Vec<_>>();
     let request = HashCheckRequest::Repair { term, index, cause: cause.clone() };
     leader.checker().broadcast(others, &request).await;
-    leader.forwarding.hashes.update_history(|history| history.is_verdict_unconfirmed = true);
+    // A member may have missed that, or may crash before it has persisted it.
+    leader.forwarding.hashes.update_history(|history| history.is_follow_up_due = true);
     if check.repairable(reference).any(|peer| peer == me) {
         // A halted leader would hand over too, but would fail the commands in flight.
         let timeout = leader.node.election_timeout();
@@ -124,7 +138,7 @@ async fn repair(leader: &Member, check: &HashCheck, reference: &PeerId, entry: L
 
 /// Shows a mismatch in the status, also under a later leader.
 async fn report(leader: &Member, status: &NodeStatus, check: &HashCheck) {
-    let (index, message) = match leader.forwarding.hashes.history().diverged_at {
+    let (index, message) = match leader.node.inner().state_mismatch() {
         Some(first) => (first, format!("since index {first}: {check}")),
         None => {
             slog::error!(leader.node.inner().env.log, "{check}");
@@ -136,11 +150,10 @@ async fn report(leader: &Member, status: &NodeStatus, check: &HashCheck) {
     tell_others(leader, status, HashCheckRequest::Diverged { index, message }).await;
 }
 
+/// Also tells the others if this leader has no report, because one of them may have missed its end.
 async fn end_report(leader: &Member, status: &NodeStatus) {
-    if leader.forwarding.hashes.history().diverged_at.is_some() {
-        leader.record_divergence(None);
-        tell_others(leader, status, HashCheckRequest::Matched).await;
-    }
+    leader.record_divergence(None);
+    tell_others(leader, status, HashCheckRequest::Matched).await;
 }
 
 async fn tell_others(leader: &Member, status: &NodeStatus, request: HashCheckRequest) {

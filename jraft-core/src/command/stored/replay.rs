@@ -13,7 +13,6 @@ use super::entry::{EvaluatedEntry, Verdict};
 use crate::command::envelope::{Content, RequestKey};
 use crate::command::hash_check::hashing::APPLIED_TOO_LATE;
 use crate::command::library_state::catch_panic;
-use crate::command::member::Member;
 use crate::command::result::CommandResult;
 use crate::node::AppPart;
 use crate::state_machine::{ApplyContext, ApplyError, CheckDepth, Entries, EntryWrites};
@@ -90,8 +89,8 @@ impl StoredHost {
         log_entries: &[LogEntry],
         version: u32,
     ) -> Result<usize, ApplyError> {
-        let leads = |member: Member| member.node.inner().view.role().is_leader_like();
-        let is_reference = self.is_restoring || self.library.forwarding.member().is_some_and(leads);
+        let member = self.library.forwarding.member();
+        let own = member.map(|member| member.node.inner().own_entries());
         let mut to_replay = Vec::with_capacity(batch.len());
         for (entry, &LogEntry { id, .. }) in batch.iter().zip(log_entries) {
             let Some(writes) = entry.writes() else { continue };
@@ -100,7 +99,7 @@ impl StoredHost {
                 context: ApplyContext::new(id, time, version),
                 position: self.position_of(id),
                 writes: writes.clone(),
-                is_reference,
+                is_reference: self.is_restoring || own.is_some_and(|own| own.contains(id)),
             });
         }
         if to_replay.is_empty() {

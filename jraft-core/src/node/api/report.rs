@@ -3,6 +3,8 @@
 use jraft_consensus::event::Event;
 use jraft_consensus::health::report::{in_millis, new_report};
 use jraft_consensus::health::{Blocker, FsmMethod, LONG_CALL_THRESHOLD, SLOW_CALL_THRESHOLD};
+use jraft_consensus::node_state::NodeState;
+use jraft_consensus::recovery::own_entries::OwnEntries;
 use jraft_consensus::{Check, NodeMetrics, NodeReport};
 use jraft_spi::{Fault, LogIndex, ProblemKind};
 
@@ -15,10 +17,35 @@ impl NodeImpl {
     /// `difference` holds the log index at which they were compared and a description. `None`
     /// clears an earlier mismatch from the report.
     pub(crate) fn record_state_divergence(&self, difference: Option<(LogIndex, String)>) {
-        if let Some((index, _)) = difference {
-            self.inbox.send(Event::StateDiverged(index));
-        }
-        self.metrics.set_state_divergence(difference.map(|(_, text)| text));
+        let (index, description) = difference.unzip();
+        self.metrics.set_state_divergence(description);
+        self.inbox.send(Event::StateDiverged(index));
+    }
+
+    /// Returns the index of the hash check that has first found the current mismatch.
+    pub(crate) fn state_mismatch(&self) -> Option<LogIndex> {
+        self.with_state(NodeState::state_mismatch)
+    }
+
+    /// See [`NodeState::installed_at`].
+    pub(crate) fn installed_at(&self) -> LogIndex {
+        self.with_state(NodeState::installed_at)
+    }
+
+    /// See [`NodeState::own_entries`].
+    pub(crate) fn own_entries(&self) -> OwnEntries {
+        self.with_state(NodeState::own_entries)
+    }
+
+    /// Adds the mismatch of the states. Every member knows it, but only the leader reports it.
+    fn add_state_mismatch(&self, report: &mut NodeReport) {
+        let Some(index) = self.state_mismatch().filter(|_| report.status.is_leader()) else {
+            return;
+        };
+        let detail = self.metrics.state_divergence().unwrap_or_else(|| {
+            format!("the states differed at index {index}, and no later check has found them equal")
+        });
+        report.faults.push(Fault::new(ProblemKind::Diverged, detail));
     }
 
     /// Adds what a call of the state machine that does not return means for the node.
@@ -62,7 +89,7 @@ impl Node {
         let applied = node.view.applied();
         node.with_state(|state| state.add_to_report(now, applied, &mut report));
         report.leader_age_ms = in_millis(now.since(node.view.leader_since()));
-        node.metrics.add_to_report(&mut report);
+        node.add_state_mismatch(&mut report);
         report.activity = node.activity();
         report.transfers = node.storage.transfers.report(now);
         if let Some(app_status) = node.app_status.get() {

@@ -10,10 +10,10 @@ use std::time::Duration;
 use jraft_consensus::health::FsmMethod;
 use jraft_consensus::log_event::LogEvent;
 use jraft_consensus::reason::Reason;
-use jraft_consensus::{NodeMetrics, NodeReport, ProposalMetrics, Rejection, Role};
+use jraft_consensus::{NodeMetrics, ProposalMetrics, Rejection, Role};
+use jraft_spi::LogIndex;
 use jraft_spi::env::{Clock, MonoTime};
 use jraft_spi::metrics::{Counter, Histogram, HistogramSnapshot};
-use jraft_spi::{Fault, LogIndex, ProblemKind};
 
 use super::activity::ActivityMeter;
 use super::calls::Calls;
@@ -315,11 +315,8 @@ impl NodeCounters {
         metrics.proposals.unknown = fsm.unknown_outcomes.get();
     }
 
-    pub(in crate::node) fn add_to_report(&self, report: &mut NodeReport) {
-        // Every member knows the result of the state hash comparison, but only the leader reports
-        // it.
-        let difference = self.state_divergence.lock().clone().filter(|_| report.status.is_leader());
-        report.faults.extend(difference.map(|detail| Fault::new(ProblemKind::Diverged, detail)));
+    pub(in crate::node) fn state_divergence(&self) -> Option<String> {
+        self.state_divergence.lock().clone()
     }
 
     /// Counts a command of a forwarding group that is rejected after all retries.

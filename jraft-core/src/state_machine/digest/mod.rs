@@ -1,4 +1,4 @@
-//! A hash of a serde value that ignores the order of its maps and sets.
+//! A hash of a serde value that ignores the order of its maps and sets, unless they keep it.
 //!
 //! Members compare the digests of their states and replies, so a change to this algorithm needs a
 //! new protocol version. The test `digests_are_stable` checks that.
@@ -52,6 +52,22 @@ fn hash_bytes(bytes: &[u8]) -> u64 {
 #[inline]
 fn hash_name(name: &str) -> u64 {
     hash_bytes(name.as_bytes())
+}
+
+/// Returns the name of a type without its parameters.
+#[inline]
+fn path_of<T>() -> &'static str {
+    let name = type_name::<T>();
+    name.split_once('<').map_or(name, |(path, _)| path)
+}
+
+/// Returns whether a map or a set keeps the order of insertion, which is then a part of its value.
+#[inline]
+fn keeps_order<T>() -> bool {
+    let path = path_of::<T>();
+    ["IndexMap", "IndexSet", "LinkedHashMap", "LinkedHashSet"]
+        .iter()
+        .any(|name| path.ends_with(name))
 }
 
 /// The structs that digests have included: for each, a hash of its name and one of its field names.
@@ -281,11 +297,27 @@ impl<'a> ser::Serializer for Digest<'a> {
     /// Serde has no sets, but a set passes itself to this method.
     #[inline]
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Outcome {
-        let name = type_name::<I>();
-        let is_set = name.split_once('<').map_or(name, |(path, _)| path).ends_with("Set");
+        let is_set = path_of::<I>().ends_with("Set") && !keeps_order::<I>();
         let mut parts = self.parts(LIST)?;
         for item in items {
             if is_set { parts.add_unordered(NIL, &item)? } else { parts.add(&item)? }
+        }
+        Ok(parts.finish())
+    }
+
+    #[inline]
+    fn collect_map<K: Serialize, V: Serialize, I: IntoIterator<Item = (K, V)>>(
+        self,
+        entries: I,
+    ) -> Outcome {
+        let is_ordered = keeps_order::<I>();
+        let mut parts = self.parts(MAP)?;
+        for (key, value) in entries {
+            if is_ordered {
+                parts.add(&(key, value))?;
+            } else {
+                ser::SerializeMap::serialize_entry(&mut parts, &key, &value)?;
+            }
         }
         Ok(parts.finish())
     }

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
+use indexmap::{IndexMap, IndexSet};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -40,6 +41,14 @@ fn ignores_order_of_maps_and_sets() {
     let sets = || (0..50).map(|key| (key, (0..key).collect::<HashSet<u32>>()));
     let sorted = sets().map(|(key, set)| (key, BTreeSet::from_iter(set)));
     assert_eq!(digest(HashMap::<_, _>::from_iter(sets())), digest(BTreeMap::from_iter(sorted)));
+}
+
+#[test]
+fn order_of_insertion_counts() {
+    let map = |keys: [u8; 2]| digest(IndexMap::<_, _>::from_iter(keys.map(|key| (key, ()))));
+    let set = |keys: [u8; 2]| digest(IndexSet::<_>::from_iter(keys));
+    assert_ne!(map([1, 2]), map([2, 1]));
+    assert_ne!(set([1, 2]), set([2, 1]));
 }
 
 #[test]

@@ -92,19 +92,19 @@ struct RowQueries {
 
 impl RowQueries {
     fn of(db: &Connection, table: &str) -> Result<Option<Self>> {
-        let query = "SELECT wr FROM pragma_table_list(?1) WHERE schema = 'main'";
+        let query = &internal("SELECT wr FROM pragma_table_list(?1) WHERE schema = 'main'");
         let Some(is_without_row_id) = db.query_row(query, [table], |row| row.get(0)).optional()?
         else {
             return Ok(None);
         };
         // A virtual column, of kind 2, is not stored.
         let query = "SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE hidden != 2";
-        let mut columns = dump::quoted_names(db, query, table)?;
+        let mut columns = dump::quoted_names(db, &internal(query), table)?;
         let conditions = if is_without_row_id {
             // A key can have another collation than its column.
             let query = r#"SELECT printf('"%w" = ? COLLATE "%w"', name, coll)
                            FROM pragma_index_xinfo(?1, 'main') WHERE key ORDER BY seqno"#;
-            dump::strings(db, query, [table])?.join(" AND ")
+            dump::strings(db, &internal(query), [table])?.join(" AND ")
         } else {
             let row_id = dump::row_id_alias(db, table)?;
             columns.push(row_id.clone());

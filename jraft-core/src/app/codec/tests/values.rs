@@ -70,7 +70,7 @@ fn double_option_keeps_its_bytes() {
     assert_eq!(encode_reply(&mut BytesMut::new(), &patch, 1), plain);
     assert_eq!(encode_state(&patch, 1).unwrap(), [&[1], &plain[..]].concat());
     // One part needs marks, and the other one cannot read them.
-    assert_refused((patch, Some(())), "invalid type");
+    assert_refused((patch, Some(())), "remove `deserialize_with`");
 }
 
 /// Older builds run this check on each command and reply.
