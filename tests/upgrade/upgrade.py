@@ -39,6 +39,10 @@ WRITES_BETWEEN_STEPS = 300
 RECORDING_SECONDS = 6
 REFUSAL_SECONDS = 1
 CONVERTED_DATABASE_REFUSAL = "no such column: value"
+# An old build meets the new protocol version in the log, or in a snapshot with a new library state.
+PROTOCOL_REFUSAL = (
+    "the group uses protocol version|written by another version of jraft|library state has format"
+)
 
 
 def current_protocol_version() -> int:
@@ -145,9 +149,8 @@ class Upgrade:
         self.deployment.wait_until_healthy(self.new)
         self.deployment.stop([0])
         is_converted = self.has_converted_database()
-        self.start_and_expect_refusal(
-            0, CONVERTED_DATABASE_REFUSAL if is_converted else "the group uses protocol version"
-        )
+        refusal = CONVERTED_DATABASE_REFUSAL if is_converted else PROTOCOL_REFUSAL
+        self.start_and_expect_refusal(0, refusal)
         self.deployment.start(self.new, [0])
         self.await_writes()
 
@@ -156,7 +159,7 @@ class Upgrade:
         self.deployment.start(self.old, [number])
         wait_until(
             "the old build refuses the data",
-            lambda: refusal in self.processes.log(number).removeprefix(earlier_log),
+            lambda: bool(re.search(refusal, self.processes.log(number).removeprefix(earlier_log))),
         )
         self.deployment.kill([number])
 
