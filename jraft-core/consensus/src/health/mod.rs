@@ -40,7 +40,7 @@
 //! and votes, because the quorum may depend on this node. It rejects reads, saves no snapshots of
 //! its own, and campaigns only after 10 election timeouts without a leader. A leader whose state
 //! machine has halted transfers its leadership (tests in `tests/halted.rs`). If its database is
-//! corrupt or its state has diverged, a [repair](crate::recovery::repair) ends the halt too.
+//! corrupt or its state has diverged, a repair (`recovery/repair.rs`) ends the halt too.
 //!
 //! # Log hash check
 //!

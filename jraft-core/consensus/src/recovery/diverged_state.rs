@@ -6,7 +6,7 @@
 //! 1. It persists that it has diverged. After a restart, it would otherwise serve from that state,
 //!    and could become the leader whose state replaces that of the others.
 //! 2. It sets a copy of its state aside. That is a snapshot job, so no install runs meanwhile.
-//! 3. It asks for a [repair](super::repair), and loads the leader's snapshot while it runs.
+//! 3. It asks for a repair (`repair.rs`), and loads the leader's snapshot while it runs.
 //!
 //! A repair does not remove the cause, so each one delays the next for longer.
 
