@@ -99,17 +99,23 @@ pub(super) struct Ledger<const RELEASE: u32> {
     fees: HashMap<u32, u32>,
     by_remainder: HashMap<u32, HashSet<u32>>,
     last_rates: HashMap<u32, f64>,
-    pub(super) stamps: AtomicU32,
+    stamps: AtomicU32,
     #[serde(skip)]
     binary: Binary,
 }
 
 impl<const RELEASE: u32> Ledger<RELEASE> {
+    pub(super) const PROBES: Probes<Self> = Probes {
+        contents: Self::contents,
+        has_number: |ledger, number| ledger.fees.contains_key(&number),
+        change_state: |ledger| ledger.stamps.store(1, Ordering::Relaxed),
+    };
+
     pub(super) fn new(binary: Binary) -> Self {
         Self { binary, ..Self::default() }
     }
 
-    pub(super) fn contents(&self) -> Contents {
+    fn contents(&self) -> Contents {
         let fees = self.fees.iter().map(|(number, fee)| (*number, *fee)).collect();
         Contents { fees, stamps: self.stamps.load(Ordering::Relaxed) }
     }
@@ -135,9 +141,26 @@ impl<const RELEASE: u32> App for Ledger<RELEASE> {
     }
 }
 
+/// How a run looks at the state `V` of a member.
+pub(super) struct Probes<V> {
+    pub(super) contents: fn(&V) -> Contents,
+    pub(super) has_number: fn(&V, u32) -> bool,
+    /// Changes the state of a running member without a command.
+    pub(super) change_state: fn(&V),
+}
+
+pub(super) const DATABASE_PROBES: Probes<sqlite::View> = Probes {
+    contents: contents_of_database,
+    has_number: |db, number| {
+        let sql = "SELECT count(*) FROM fees WHERE number = ?1";
+        db.query_row(sql, [number], |row| row.get(0)).expect("the database is intact")
+    },
+    change_state: |_| {},
+};
+
 pub(super) struct Fees<const RELEASE: u32>(pub(super) Binary);
 
-pub(super) fn contents_of_database(db: &sqlite::View) -> Contents {
+fn contents_of_database(db: &sqlite::View) -> Contents {
     let read = || -> sqlite::rusqlite::Result<Contents> {
         let mut statement = db.prepare("SELECT number, fee FROM fees")?;
         let fees = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;

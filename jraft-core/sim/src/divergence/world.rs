@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::sync::Notify;
 
-use super::programs::{Binary, Contents, Fees, Flaw, Ledger, Receipt, contents_of_database};
+use super::programs::{Binary, Contents, DATABASE_PROBES, Fees, Flaw, Ledger, Probes, Receipt};
 use crate::process::{Site, WithDatabase, address, options_with_short_log};
 use crate::rng::SimRng;
 
@@ -287,11 +287,10 @@ impl Program {
     async fn run<const RELEASE: u32>(self, builder: RaftGroupBuilder) {
         if self.kind == Kind::Sqlite {
             let started = builder.start_stored(Fees::<RELEASE>(self.binary.clone())).await;
-            self.serve(started, contents_of_database, |_| {}).await;
+            self.serve(started, DATABASE_PROBES).await;
         } else {
             let started = builder.start_app(Ledger::<RELEASE>::new(self.binary.clone())).await;
-            let change = |app: &Ledger<RELEASE>| app.stamps.store(1, Ordering::Relaxed);
-            self.serve(started, Ledger::contents, change).await;
+            self.serve(started, Ledger::PROBES).await;
         }
         *self.process.has_exited.lock() = true;
     }
@@ -299,8 +298,7 @@ impl Program {
     async fn serve<A: Application<Command = u32, Reply = Receipt>>(
         &self,
         started: Result<RaftGroupService<AppHandle<A>>, StartError>,
-        contents: fn(&A::View) -> Contents,
-        change_state: fn(&A::View),
+        probes: Probes<A::View>,
     ) {
         let service = started.expect("the start succeeds");
         let handle = service.handle().clone();
@@ -311,9 +309,9 @@ impl Program {
                 error = service.stopped() => panic!("the node has stopped: {error}"),
                 () = self.process.shutdown.notified() => break,
                 () = self.process.change_state.notified() => {
-                    handle.read_local(change_state).await.expect("the member serves");
+                    handle.read_local(probes.change_state).await.expect("the member serves");
                 }
-                () = self.call(&handle, contents) => {}
+                () = self.call(&handle, &probes) => {}
             }
         }
         service.shutdown().await.expect("the shutdown succeeds");
@@ -323,13 +321,15 @@ impl Program {
     async fn call<A: Application<Command = u32, Reply = Receipt>>(
         &self,
         handle: &AppHandle<A>,
-        contents: fn(&A::View) -> Contents,
+        &Probes { contents, has_number, .. }: &Probes<A::View>,
     ) {
         self.env.sleep(CLIENT_PAUSE).await;
         let halt = || handle.node().status().halted;
         let halt_before = halt();
         let is_acknowledged = self.write(handle).await;
-        let local = handle.read_local(contents).await.ok();
+        // The contents are compared only while the writes pause, and take long to read.
+        let is_paused = self.seen.lock().is_paused;
+        let local = handle.read_local(move |state| is_paused.then(|| contents(state))).await.ok();
         if halt_before.is_some() {
             let has_served =
                 is_acknowledged || local.is_some() || copy_state(handle.node()).await.is_ok();
@@ -339,12 +339,11 @@ impl Program {
                 seen.violation = Some("a member that awaits its repair must not serve".to_owned());
             }
         }
-        *self.process.contents.lock() = local;
+        *self.process.contents.lock() = local.flatten();
 
         let last = self.seen.lock().acknowledged.keys().next_back().copied();
         if let Some(number) = last
-            && let Ok(contents) = handle.read(contents).await
-            && !contents.fees.contains_key(&number)
+            && let Ok(false) = handle.read(move |state| has_number(state, number)).await
             && self.seen.lock().checks_linearizability
         {
             self.seen.lock().violation = Some(format!("the acknowledged number {number} is lost"));
