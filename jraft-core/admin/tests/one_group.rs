@@ -166,6 +166,24 @@ fn status_reports_halted_state_machines() {
     cluster.shutdown();
 }
 
+#[test]
+fn promotion_of_halted_learner_changes_nothing() {
+    let cluster = TestCluster::start("unit", &cluster::options(1000));
+    let admin = Admin { peers: [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",") };
+    let (dir, [new]) = (tempfile::tempdir().unwrap(), free_addresses());
+    let learner = start_new_node(cluster.world(), &new, &dir);
+    admin.run_ok(&["add-learner", &new]);
+    block_on(cluster.node(cluster.await_leader()).propose::<usize>(vec![7])).unwrap_err();
+    let has_halted = || learner.node().status().halted.is_some();
+    until("the learner has halted", Duration::from_secs(60), has_halted);
+
+    let (exit, _, error) = admin.run(&["promote", &new]);
+    assert!(exit == 1 && error.contains("cannot vote yet"), "{error}");
+    assert_eq!(admin.run_ok(&["learners"]), [&new[..]]);
+    block_on(learner.shutdown()).unwrap();
+    cluster.shutdown();
+}
+
 /// A replicated number with the given application version.
 #[derive(Default, Serialize, Deserialize)]
 struct Number<const VERSION: u32>(u64);

@@ -5,10 +5,10 @@ use std::io;
 use std::time::Duration;
 
 use jraft_core::admin::{CliService, SqlResult, SqlValue};
-use jraft_core::internal::CliServiceExt;
 use jraft_core::internal::health::{Inventory, assess_group};
+use jraft_core::internal::{CliServiceExt, StoppedDirectory};
 use jraft_core::memory::Network;
-use jraft_core::status::GroupHealth;
+use jraft_core::status::{GroupHealth, ProblemKind};
 use jraft_core::store::Location;
 use jraft_core::{ApplyContext, ApplyError, Configuration, Error, GroupId, RaftError};
 use jraft_core::{RaftGroupBuilder, RaftGroupService, Rejection, StoredApp, block_on};
@@ -381,7 +381,7 @@ fn followers_of_leader_that_differs_are_repaired_and_keep_their_rows() {
     group.write("DELETE FROM prices WHERE bucket(cents) = 0").unwrap();
     for address in ["b:1", "c:1"] {
         let node = group.members[address].node();
-        wait_until(|| node.report().has_fault(jraft_core::status::ProblemKind::Repaired));
+        wait_until(|| node.report().has_fault(ProblemKind::Repaired));
         let snapshots = member_dir(group.dir.path(), address).join("snapshot");
         let dir = std::fs::read_dir(snapshots).unwrap().next().unwrap().unwrap().path();
         let names = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name());
@@ -389,6 +389,31 @@ fn followers_of_leader_that_differs_are_repaired_and_keep_their_rows() {
     }
     wait_until(|| group.has_equal_hashes() && group.health().problems.is_empty());
     assert_eq!(group.value("SELECT count(*) FROM prices"), SqlValue::Integer(0));
+}
+
+#[test]
+fn member_that_has_halted_at_statement_gives_no_backup_until_it_has_applied_it() {
+    let mut group = Group::new();
+    group.write("INSERT INTO prices VALUES(1, 50)").unwrap();
+    group.restart("c:1", /* divisor */ 100);
+    group.make_leader("a:1");
+    // The second repair waits for a minute.
+    for kind in [ProblemKind::Repaired, ProblemKind::AwaitsRepair] {
+        group.write("UPDATE prices SET cents = 50 + bucket(cents)").unwrap();
+        wait_until(|| group.members["c:1"].node().report().has_fault(kind));
+    }
+    let dir = member_dir(group.dir.path(), "c:1");
+    let backup_error = || {
+        let stopped = StoppedDirectory::open(&dir, jraft_db::open_stopped).unwrap();
+        StoppedDirectory::newest_replica(&mut [stopped], &name()).err()
+    };
+    group.members.clear();
+    assert_contains(backup_error().unwrap().to_string(), "awaits a repair");
+
+    let mut group: Group<1> = group.restart_all(/* divisor */ 10);
+    wait_until(|| group.has_equal_hashes());
+    group.members.clear();
+    assert!(backup_error().is_none());
 }
 
 /// A call that takes 10 s otherwise counts as stuck. The index makes the leader replay the script.

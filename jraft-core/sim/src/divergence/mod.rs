@@ -152,10 +152,24 @@ fn halted_follower_changes_no_acknowledged_value_after_restart_of_all() {
         // The member that starts first usually wins the election.
         world.start(victim);
         world.run_for(1);
+        let has_served = world.hosts[victim].process.contents.lock().is_some();
+        world.check(!has_served, "the member must serve no read before it has passed that entry");
         world.all().filter(|host| *host != victim).for_each(|host| world.start(host));
         world.run_for(PERIODIC_CHECK_SECONDS);
         world.check_equal();
     }
+}
+
+#[test]
+fn voter_that_returns_decides_mismatch_within_seconds() {
+    let world = World::running(Kind::App, 3, /* seed */ 1);
+    let victim = world.follower();
+    let absent = (victim + 1) % 3;
+    world.site.set_partition(&[absent], /* is_cut */ true);
+    world.diverge_once(victim);
+    world.within(20, "the tie must be reported", |world| world.any_has(&[Diverged]));
+    world.site.set_partition(&[absent], /* is_cut */ false);
+    world.within(20, "the member must be repaired", |world| world.has_fault(victim, Repaired));
 }
 
 #[test]

@@ -47,7 +47,7 @@ pub(super) struct Seen {
 pub(super) struct Process {
     node: Mutex<Option<Node>>,
     /// The result of its last local read.
-    contents: Mutex<Option<Contents>>,
+    pub(super) contents: Mutex<Option<Contents>>,
     /// Makes an `App` change its state outside the log.
     pub(super) change_state: Notify,
     shutdown: Notify,
