@@ -232,15 +232,17 @@ impl Sender {
     /// Returns the last index that must reach the peer in a snapshot rather than as a log entry, or
     /// zero if there is none. This applies in four cases:
     ///
-    /// - The members' state machines have diverged. Replaying the entries up to the divergence
-    ///   could make the peer diverge again.
+    /// - The members' state machines have diverged, and the peer is empty. Replaying the entries
+    ///   could make it diverge again. A peer with a state keeps that, which may be the right one.
     /// - The peer has lost its data. The operator may have wiped it because an entry halted its
     ///   state machine, and replaying that entry would halt it again. Data is usually lost for
     ///   other reasons, however, so a leader that cannot save a snapshot sends the log instead.
     /// - The leader could not read the entries from its disk.
     /// - The peer would replay the log on its own initial state (`snapshot::initial_state`).
     fn last_unreplayable_index(&self, replicator: &Replicator) -> LogIndex {
-        let index = self.state_diverged_at.max(LogIndex(replicator.needs_initial_state.into()));
+        let is_empty = replicator.next_index() == LogIndex(1);
+        let diverged_at = if is_empty { self.state_diverged_at } else { LogIndex::ZERO };
+        let index = diverged_at.max(LogIndex(replicator.needs_initial_state.into()));
         if self.can_save_snapshot { index.max(replicator.required_snapshot_index()) } else { index }
     }
 }
