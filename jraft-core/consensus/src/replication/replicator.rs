@@ -218,8 +218,13 @@ impl Replicator {
     /// do. It is nonzero if the peer lost its data and its log is still empty, or after
     /// [`Self::require_snapshot`].
     pub(crate) fn required_snapshot_index(&self) -> LogIndex {
-        let is_empty = self.next_index == LogIndex(1);
-        self.snapshot_upto.max(if is_empty { self.min_snapshot_index } else { LogIndex::ZERO })
+        let for_lost_data = if self.is_empty() { self.min_snapshot_index } else { LogIndex::ZERO };
+        self.snapshot_upto.max(for_lost_data)
+    }
+
+    /// Returns whether the peer needs the log from its first entry.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.next_index == LogIndex(1)
     }
 
     /// Records whether the peer needs a snapshot that ends after `checkpoint` to repair its

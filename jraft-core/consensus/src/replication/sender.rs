@@ -240,8 +240,8 @@ impl Sender {
     /// - The leader could not read the entries from its disk.
     /// - The peer would replay the log on its own initial state (`snapshot::initial_state`).
     fn last_unreplayable_index(&self, replicator: &Replicator) -> LogIndex {
-        let is_empty = replicator.next_index() == LogIndex(1);
-        let diverged_at = if is_empty { self.state_diverged_at } else { LogIndex::ZERO };
+        let diverged_at =
+            if replicator.is_empty() { self.state_diverged_at } else { LogIndex::ZERO };
         let index = diverged_at.max(LogIndex(replicator.needs_initial_state.into()));
         if self.can_save_snapshot { index.max(replicator.required_snapshot_index()) } else { index }
     }

@@ -43,7 +43,7 @@ impl NodeState {
                     && !replicator.is_awaiting_readmission()
             };
             replicator.needs_initial_state =
-                can_send_snapshot && replicator.next_index() == LogIndex(1) && !is_founder();
+                can_send_snapshot && replicator.is_empty() && !is_founder();
         }
     }
 
