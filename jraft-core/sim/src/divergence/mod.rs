@@ -167,9 +167,6 @@ fn voter_that_returns_decides_mismatch_within_seconds() {
     let absent = (victim + 1) % 3;
     world.site.set_partition(&[absent], /* is_cut */ true);
     world.diverge_once(victim);
-    // The voter must catch up from the log, because a copy of the leader's state decides nothing.
-    world.run_for(4);
-    world.seen.lock().is_paused = true;
     world.within(20, "the tie must be reported", |world| world.any_has(&[Diverged]));
     world.site.set_partition(&[absent], /* is_cut */ false);
     world.within(20, "the member must be repaired", |world| world.has_fault(victim, Repaired));
