@@ -69,6 +69,7 @@ fn only_admin_runs_sql_and_writes_only_with_flag() {
     let write = run("operator", &["sql", "--write", "--file", script.to_str().unwrap()]);
     assert_eq!(write, (0, "changed 3 rows\n".to_owned()));
 
+    log.wait_for("has changed 3 rows");
     let audit = log.containing("writes with SQL").pop().unwrap();
     assert!(audit.starts_with("127.0.0.1 (") && audit.contains("operator"), "{audit}");
 

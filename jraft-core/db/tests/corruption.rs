@@ -185,6 +185,7 @@ fn tools_name_the_bad_page_of_a_group_of_one() {
     let cli = CliService::new(&runtime);
     let error = block_on(cli.write_sql(group, &conf, script, Duration::from_secs(9))).unwrap_err();
     assert_rejected_for_bad_page(Err(error));
+    log.wait_for("writes with SQL");
     assert_eq!(log.containing("writes with SQL").len(), 1, "the script was sent again");
 
     let dir = tempfile::tempdir().unwrap();

@@ -277,8 +277,9 @@ fn log_has_the_index_of_a_script_and_none_of_its_literals() {
     let committed = || group.members["a:1"].node().status().committed.0;
     let committed_before = committed();
     group.write("INSERT INTO prices VALUES(1, 50) RETURNING 'secret'").unwrap();
-    let [line] = log.containing("has changed 1 rows, at log index ").try_into().unwrap();
-    let index: u64 = line.rsplit(' ').next().unwrap().parse().unwrap();
+    let line = log.wait_for("has changed 1 rows, at log index ");
+    let (_, rest) = line.split_once("at log index ").unwrap();
+    let index: u64 = rest.split(' ').next().unwrap().parse().unwrap();
     // The status is published after the response, and the leader may append entries of its own.
     assert!(index > committed_before, "{line}");
     wait_until(|| committed() >= index);
@@ -286,7 +287,8 @@ fn log_has_the_index_of_a_script_and_none_of_its_literals() {
     assert_contains(group.write("SELECT json_extract('1', 'secret')").unwrap_err(), "secret");
     let script = "DELETE FROM prices WHERE bucket(cents) = 5 OR id IN ('secret', \"secret\", 4242)";
     group.write(script).unwrap();
-    wait_until(|| !log.containing("DELETE FROM prices WHERE bucket(cents) = ?").is_empty());
+    log.wait_for("DELETE FROM prices WHERE bucket(cents) = ?");
+    wait_until(|| log.containing("the SQL of request").len() == 3);
     assert_eq!(log.containing("writes with SQL").len(), 3);
     assert_eq!([log.containing("secret"), log.containing("4242)")].concat(), [""; 0]);
 }

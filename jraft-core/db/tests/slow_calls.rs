@@ -136,11 +136,6 @@ impl<A: StoredApp> Member<A> {
         };
         result.err().map(|error| error.status().message().to_owned())
     }
-
-    fn wait_for_line(&self, message: &str) -> String {
-        wait_until(|| !self.messages.containing(message).is_empty());
-        self.messages.with_fields(message).remove(0)
-    }
 }
 
 #[test]
@@ -151,7 +146,7 @@ fn slow_command_is_reported_with_its_slowest_statement() {
     assert_eq!(member.slow_call(CallKind::Command, "Insert").statement.unwrap(), statement);
     let histogram = &member.service.node().metrics().calls.commands["Insert"];
     assert!(histogram.count() == 1 && histogram.sum().as_millis() >= 400, "{histogram:?}");
-    assert_contains(member.messages.with_fields("slow command").concat(), statement);
+    assert_contains(member.messages.wait_for("slow command"), statement);
 
     member.propose(Command::Sleep).unwrap();
     assert_eq!(member.slow_call(CallKind::Command, "Sleep").statement, None);
@@ -164,7 +159,7 @@ fn slow_read_is_reported_even_if_it_bypasses_the_methods_of_the_view() {
     block_on(read).unwrap();
     let call = member.slow_call(CallKind::Read, "bypasses_the_methods_of_the_view");
     assert_eq!(call.statement.unwrap(), "SELECT sleep_ms(?)");
-    assert_contains(member.wait_for_line("slow read"), "statement=SELECT sleep_ms(?)");
+    assert_contains(member.messages.wait_for("slow read"), "statement=SELECT sleep_ms(?)");
     assert_eq!(member.service.node().metrics().calls.reads[&call.name].count(), 1);
 }
 
@@ -179,6 +174,8 @@ fn statement_of_operator_is_reported_without_values_and_on_one_line() {
     let statement = member.slow_call(CallKind::Command, "jraft-admin sql").statement.unwrap();
     let rest = "SELECT ? || x? || ? || sleep_ms(?) WHERE ? IS DISTINCT FROM ?";
     assert_eq!(statement, format!("INSERT INTO \"<script>\n\" {rest}"));
+    member.messages.wait_for("the SQL of request");
+    member.messages.wait_for("slow command");
     let lines = member.messages.with_fields("").concat();
     assert_contains(&lines, format!("statement=INSERT INTO \"<script> \" {rest}").as_str());
     assert!(!lines.contains("secret"), "{lines}");
@@ -248,7 +245,7 @@ fn assert_stuck_commit_is_logged(
     let file = member.dir.path().join("member").with_extension(fault);
     fs::write(&file, "").unwrap();
     let proposal = member.service.handle().propose(notes::put("second", 2));
-    let line = member.wait_for_line("commands wait");
+    let line = member.messages.wait_for("commands wait");
     wait_until(|| {
         let report = member.service.node().report();
         report.failed_checks.get(&Check::Log).is_some_and(|lag| lag.ends_with(activity))
@@ -277,7 +274,7 @@ fn stuck_command_is_logged_with_its_variant() {
     let member = Member::start(Notes::<Rows>::default());
     let file = member.dir.path().join("block");
     let proposal = member.service.handle().propose(notes::Command::Block(file.clone()));
-    let line = member.wait_for_line("a command is still running");
+    let line = member.messages.wait_for("a command is still running");
     fs::remove_file(file).unwrap();
     drop(block_on(proposal));
     assert_contains(line, "name=Block");

@@ -2,6 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
+use crate::polling::wait_until;
+
 /// The messages of the lines that were logged so far. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Messages(Arc<Mutex<Vec<Line>>>);
@@ -27,6 +29,14 @@ impl Messages {
     /// Like [`containing`](Self::containing), but appends each field as ` key=value`.
     pub fn with_fields(&self, part: &str) -> Vec<String> {
         self.find(part, |line| [&*line.message, &line.fields].concat())
+    }
+
+    /// Waits in real time for a message that contains `part`, and returns the first one with its
+    /// fields. A runtime logs on a thread of its own, so a line may arrive after the call that
+    /// caused it has returned. All earlier lines of that runtime have arrived by then.
+    pub fn wait_for(&self, part: &str) -> String {
+        wait_until(part, || !self.containing(part).is_empty());
+        self.with_fields(part).remove(0)
     }
 
     fn find(&self, part: &str, format: fn(&Line) -> String) -> Vec<String> {

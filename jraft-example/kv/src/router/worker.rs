@@ -293,6 +293,8 @@ mod tests {
                 let mut responses = [(); 3].map(|()| queue.push((), account.charge(1)));
                 futures_util::future::join_all(responses.iter_mut().map(reply)).await;
             }
+            slog::warn!(runtime.env().log, "the last line");
+            log.wait_for("the last line");
             assert_eq!(log.containing("overloaded").len(), usize::from(responds));
         }
     }
