@@ -38,6 +38,7 @@ use crate::client::{Client, GroupClient};
 pub use crate::command::sql::MAX_SCRIPT_BYTES;
 use crate::node::NodeManager;
 pub use crate::service::admin::backup::Replica;
+pub use crate::service::names::{HEADLESS_ADVICE, ask_each, may_hide_processes};
 #[cfg(feature = "tls")]
 pub use crate::service::{Role, Secrets};
 pub use crate::state_machine::DATABASE_FILE;
@@ -104,9 +105,6 @@ pub trait RaftGroupBuilderExt: Sized {
     fn limit_versions(self, limit: impl Fn() -> SupportedVersions + Send + Sync + 'static) -> Self;
 
     #[cfg(feature = "wal")]
-    fn recover_once_from(self, snapshot: std::path::PathBuf) -> Self;
-
-    #[cfg(feature = "wal")]
     fn recover_database_from<R: std::io::Read + Send + 'static>(
         self,
         open: impl Future<Output = std::io::Result<R>> + Send + 'static,
@@ -124,11 +122,6 @@ impl RaftGroupBuilderExt for RaftGroupBuilder {
 
     fn limit_versions(self, limit: impl Fn() -> SupportedVersions + Send + Sync + 'static) -> Self {
         Self::limit_versions(self, limit)
-    }
-
-    #[cfg(feature = "wal")]
-    fn recover_once_from(self, snapshot: std::path::PathBuf) -> Self {
-        Self::recover_once_from(self, snapshot)
     }
 
     #[cfg(feature = "wal")]

@@ -76,6 +76,7 @@ fn init_is_refused_at_once_after_all_seeds_have_lost_their_disks() {
         let (seeds, _) = create().await;
         let survivor = start("d:1", &SimDisk::new(4)).await;
         assert_eq!(read(&survivor).await, 100);
+        sleep_ms(65_000).await;
         for seed in seeds {
             seed.shutdown().await.unwrap();
         }
@@ -87,6 +88,25 @@ fn init_is_refused_at_once_after_all_seeds_have_lost_their_disks() {
         }
         assert_rejected(&seeds[0].init().await.unwrap_err(), RaftError::EEXISTS, "d:1");
         wait_for_problem(&seeds[1], "the group of d:1").await;
+    });
+}
+
+#[test]
+fn init_with_count_needs_exactly_that_many() {
+    in_virtual_time(async {
+        let mut members = Vec::new();
+        for (address, disk) in SEEDS.split(',').zip([1, 2, 3].map(SimDisk::new)) {
+            members.push(start(address, &disk).await);
+        }
+        let first = &members[0];
+        assert_rejected(
+            &first.init_members(2).await.unwrap_err(),
+            RaftError::EINVAL,
+            "more than 2",
+        );
+        let error = first.init_members(4).await.unwrap_err();
+        assert_rejected(&error, RaftError::EHOSTDOWN, "only 3 of 4");
+        assert_eq!(first.init_members(3).await.unwrap().to_string(), SEEDS);
     });
 }
 
@@ -109,6 +129,73 @@ fn copy_of_running_member_stops() {
         assert!(error.contains("a copy of the data directory of c:1, which is running"), "{error}");
         assert_eq!(members[0].node().members().to_string(), SEEDS);
     });
+}
+
+#[test]
+fn refused_copy_takes_no_place_until_operator_gives_it_one() {
+    in_virtual_time(async {
+        let (mut members, disks) = create().await;
+        let disk = disks[2].fork();
+        let copy = start("d:1", &disk).await;
+        copy.stopped().await;
+        drop(copy.shutdown().await);
+        members.pop().unwrap().shutdown().await.unwrap();
+
+        let copy = start("d:1", &disk).await;
+        sleep_ms(30_000).await;
+        wait_for_problem(&copy, "run `jraft-admin replace c:1 d:1`").await;
+        assert!(copy.handle().propose(1).await.unwrap_err().is_rejected());
+        let leader = members.iter().map(Member::node).find(|node| node.is_leader()).unwrap();
+        leader.change_peers("a:1,b:1,d:1".split(',').flat_map(str::parse).collect()).await.unwrap();
+        assert_eq!(read(&copy).await, 100);
+
+        sleep_ms(2000).await;
+        copy.shutdown().await.unwrap();
+        assert_eq!(read(&start("e:1", &disk).await).await, 100, "it must be able to move again");
+    });
+}
+
+#[test]
+fn member_that_missed_second_leader_of_its_term_stops_when_it_returns() {
+    for later_writes in [0, 20] {
+        in_virtual_time(async {
+            let (mut members, disks) = create().await;
+            make_leader(&members, 1).await;
+            sleep_ms(1000).await;
+            members.pop().unwrap().shutdown().await.unwrap();
+            let old_volume = disks[1].fork();
+            make_leader(&members, 0).await;
+            for _ in 0..5 {
+                members[0].handle().propose(1).await.unwrap();
+            }
+            let term = members[0].node().status().term;
+            for member in members.into_iter().rev() {
+                member.shutdown().await.unwrap();
+            }
+
+            let others = [start("b:1", &old_volume).await, start("c:1", &disks[2]).await];
+            assert_eq!(read(&others[0]).await, 100);
+            for _ in 0..later_writes {
+                others[0].handle().propose(1000).await.unwrap();
+            }
+            assert_eq!(others[0].node().status().term, term);
+            let returned = start("a:1", &disks[0]).await;
+            let read = returned.handle().read(|counter| counter.0).await;
+            assert!(read.is_err(), "{read:?}");
+            let error = returned.stopped().await.to_string();
+            assert!(error.contains("log divergence"), "{error}");
+        });
+    }
+}
+
+async fn make_leader(members: &[Member], successor: usize) {
+    let successor = members[successor].node();
+    let leader = members.iter().map(Member::node).find(|node| node.is_leader()).unwrap();
+    if leader.id() != successor.id() {
+        let timeout = std::time::Duration::from_secs(5);
+        leader.transfer_leadership(Some(successor.id().clone()), timeout).await.unwrap();
+    }
+    wait_until(|| successor.is_leader()).await;
 }
 
 #[test]
@@ -163,6 +250,39 @@ fn contradictory_settings_are_rejected() {
 }
 
 #[test]
+fn restored_member_starts_with_same_command_after_recovery_and_move() {
+    in_virtual_time(async {
+        let (members, [disk, ..]) = create().await;
+        assert_eq!(read(&members[0]).await, 100);
+        for member in members {
+            member.shutdown().await.unwrap();
+        }
+        // The newest snapshot is the one of the shutdown.
+        let files = disk.files().into_iter().map(|(path, _)| path);
+        let tables = files.filter(|path| path.ends_with("__raft_snapshot_meta"));
+        let backup = tables.max().unwrap().parent().unwrap().to_owned();
+        let restore = async |address, disk: &SimDisk| {
+            let builder = builder("g", address, disk).seeds("x:1,y:1").recover_from(&backup);
+            builder.data_dir("/restored").start_app(Counter::default()).await.unwrap()
+        };
+        let [kept, lost] = [disk.fork(), disk.fork()];
+        let [survivor, other] = [restore("x:1", &kept).await, restore("y:1", &lost).await];
+        assert_eq!(other.handle().propose(1).await.unwrap(), 101);
+        assert_eq!(read(&survivor).await, 101);
+        other.shutdown().await.unwrap();
+        sleep_ms(5000).await;
+        survivor.node().reset_peers("x:1".parse().unwrap()).await.unwrap();
+        assert_eq!(read(&survivor).await, 101);
+        survivor.shutdown().await.unwrap();
+
+        let restarted = restore("x:1", &kept).await;
+        assert_eq!(read(&restarted).await, 101);
+        restarted.shutdown().await.unwrap();
+        wait_for_problem(&restore("z:1", &kept).await, "to move from x:1").await;
+    });
+}
+
+#[test]
 fn renamed_group_does_not_start() {
     in_virtual_time(async {
         let disk = SimDisk::new(1);
@@ -180,24 +300,37 @@ async fn start_founder(seed: u64) -> Member {
     builder.start_app(Counter::default()).await.unwrap()
 }
 
-/// Grows a group from its founder, stops that, and returns the disks of the other two members.
+/// Creates a group, stops it, and returns the disks of all members but the founder.
 async fn grow_and_stop() -> [SimDisk; 2] {
-    let founder = start_founder(1).await;
-    founder.handle().propose(100).await.unwrap();
-    let disks = [2, 3].map(SimDisk::new);
-    let others = start_others(&disks).await;
-    founder
-        .node()
-        .change_peers(SEEDS.split(',').map(|peer| peer.parse().unwrap()).collect())
-        .await
-        .unwrap();
-    for member in &others {
+    let (members, [_, disks @ ..]) = create().await;
+    for member in &members {
         assert_eq!(read(member).await, 100);
     }
-    for member in [founder].into_iter().chain(others) {
+    for member in members {
         member.shutdown().await.unwrap();
     }
     disks
+}
+
+#[test]
+fn founder_adds_voters_only_after_it_has_got_seeds() {
+    in_virtual_time(async {
+        let disk = SimDisk::new(1);
+        let start_alone = || builder("g", "a:1", &disk).initial_conf("a:1");
+        let founder = start_alone().start_app(Counter::default()).await.unwrap();
+        founder.handle().propose(100).await.unwrap();
+        let second = start("b:1", &SimDisk::new(2)).await;
+        let error = founder.node().add_peer("b:1".parse().unwrap()).await.unwrap_err();
+        assert_rejected(&error, RaftError::EINVAL, "restart it with `seeds`");
+
+        founder.shutdown().await.unwrap();
+        let founder = start("a:1", &disk).await;
+        assert_eq!(read(&second).await, 100);
+        founder.shutdown().await.unwrap();
+        let founder = start_alone().start_app(Counter::default()).await.unwrap();
+        assert_eq!(read(&founder).await, 100);
+        assert!(founder.node().report().membership_warning.unwrap().contains("second group"));
+    });
 }
 
 async fn start_others(disks: &[SimDisk; 2]) -> [Member; 2] {

@@ -109,6 +109,7 @@ fn append(leader: &str, term: u64, prev: LogId, text: Option<&'static str>) -> R
         entries: EntryBatch::new(text.map(entry).into_iter().collect()),
         is_peer_unhealthy: false,
         is_voter_of_other_history: false,
+        term_ids: Default::default(),
         offers_repair: false,
         commit_latency_ms: 0,
         lease: None,

@@ -69,6 +69,7 @@ fn heartbeat(term: u64) -> RaftRequest {
         entries: EntryBatch::default(),
         is_peer_unhealthy: false,
         is_voter_of_other_history: false,
+        term_ids: Default::default(),
         offers_repair: false,
         commit_latency_ms: 0,
         lease: None,

@@ -117,10 +117,6 @@ impl Admin {
         Ok(inventory)
     }
 
-    pub(crate) fn is_in_peers(&self, process: &Endpoint) -> bool {
-        endpoints(&self.peers).iter().any(|typed| typed.is_same_address(process))
-    }
-
     /// Adds to `output` which groups `inventory` may lack.
     ///
     /// A process that did not list its groups may host some that no other process knows, so the

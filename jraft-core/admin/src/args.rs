@@ -1,5 +1,6 @@
 //! Command-line arguments and help texts.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -140,7 +141,11 @@ pub(crate) enum Command {
     Status,
     /// Create a group, once, on the members that were started with seeds
     #[command(long_about = INIT)]
-    Init,
+    Init {
+        /// Wait for exactly this many members. Required if a seed is a name of several members
+        #[arg(long, value_name = "N")]
+        members: Option<NonZeroUsize>,
+    },
     #[command(flatten)]
     Secret(SecretCommand),
     /// Check that a process can be stopped without the loss of a quorum
@@ -458,6 +463,11 @@ second one. Start them all, and then run:
 
 The first members are those in PEERS and their seeds. Any other member then joins by itself. The
 command waits up to 20 s for all seeds, and refuses if one of them has the group or does not respond.
+
+If the seed is one DNS name for all members, such as a headless service, DNS may not list all of them
+yet. State their number, and the command waits up to 60 s for exactly that many:
+
+  jraft-admin notes.example:8081 init --members 3
 
 Without --group, it creates each group for which those processes wait. For a sharded cluster, use
 `cluster init`.";

@@ -150,8 +150,9 @@ pub(crate) struct InitArgs {
     /// The number of replicas of each shard: 3 or 5
     #[arg(long, value_name = "N", default_value_t = 3)]
     replicas: usize,
-    /// The number of machines that must be up [default: --replicas]
-    #[arg(long, value_name = "N")]
+    /// The number of machines that must be up. Required if a seed is a name of several machines
+    /// [default: --replicas]
+    #[arg(long, alias = "members", value_name = "N")]
     machines: Option<usize>,
     /// Rebuild a replica elsewhere once it has been unhealthy for this long, such as 10m
     #[arg(long, value_name = "TIME", default_value = "never")]
@@ -177,8 +178,9 @@ pub(crate) struct RestoreArgs {
     /// The number of replicas of each shard: 3 or 5 [default: as in the backup]
     #[arg(long, value_name = "N")]
     replicas: Option<usize>,
-    /// The number of machines that must be up [default: the number of replicas]
-    #[arg(long, value_name = "N")]
+    /// The number of machines that must be up. Required if a seed is a name of several machines
+    /// [default: the number of replicas]
+    #[arg(long, alias = "members", value_name = "N")]
     machines: Option<usize>,
     /// Rebuild a replica elsewhere once it has been unhealthy for this long, such as 10m, or
     /// `never` [default: as in the backup]

@@ -1,6 +1,7 @@
 //! Dispatches the commands, and implements `rebalance`, `check-hash`, and `replace` for all groups.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
 use std::slice;
 
 use clap::CommandFactory;
@@ -38,7 +39,7 @@ impl Admin {
         let members = self.group.as_ref().map(|group| Members { admin: self, group });
         match command {
             Command::Status => self.wait_until_healthy().await,
-            Command::Init => self.init().await,
+            Command::Init { members } => self.init(members.map(NonZeroUsize::get)).await,
             Command::CanRestart { address } => self.can_restart(address.as_ref()).await,
             Command::Completions { shell } => Ok(completions(*shell)),
             Command::Groups(filter) => self.list_groups(filter).await,

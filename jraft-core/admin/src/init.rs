@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use jraft_core::GroupId;
 use jraft_core::internal::CliServiceExt;
 use jraft_core::internal::health::{Group, Inventory, NodeReportExt};
+use jraft_core::{Configuration, Error, GroupId};
 use serde_json::json;
 
 use crate::admin::Admin;
@@ -17,22 +17,34 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CONCURRENT_GROUPS: usize = 64;
 
 impl Admin {
-    /// Creates the selected group, or else all that wait to be created.
-    pub(crate) async fn init(&self) -> Result<Output, Failure> {
+    /// Creates the selected group, or else all that wait to be created. Each must have `count`
+    /// members, if that is given.
+    pub(crate) async fn init(&self, count: Option<usize>) -> Result<Output, Failure> {
         let groups = match &self.group {
             Some(group) => vec![group.clone()],
             None => self.groups_to_create().await?,
         };
         if let [group] = &groups[..] {
-            let members = self.cli.init(group, &self.peers).await?;
+            let members = self.init_group(group, count).await?;
             let text = format!("created the group {group} with the members {members}");
             return Ok(Output::new(text, json!({ "group": group, "members": members })));
         }
         let calls = groups.into_iter().map(|group| async move {
-            let result = self.cli.init(&group, &self.peers).await;
+            let result = self.init_group(&group, count).await;
             (group, result.map(drop))
         });
         Ok(summarize("created", &self.cli.run_for_groups(calls.collect(), CONCURRENT_GROUPS).await))
+    }
+
+    async fn init_group(
+        &self,
+        group: &GroupId,
+        count: Option<usize>,
+    ) -> Result<Configuration, Error> {
+        match count {
+            Some(count) => self.cli.init_members(group, &self.peers, count).await,
+            None => self.cli.init(group, &self.peers).await,
+        }
     }
 
     /// Returns the groups of which no node has data. If there are none, returns all groups, so that

@@ -62,7 +62,7 @@ impl Members<'_> {
         if group.check_same_group().is_ok() {
             return Ok(());
         }
-        let is_in_peers = |peer: &PeerId| self.admin.is_in_peers(peer.endpoint());
+        let is_in_peers = |peer: &PeerId| inventory.is_seed(peer.endpoint());
         group.check_same_group_among(is_in_peers).map_err(Failure::rejected)
     }
 

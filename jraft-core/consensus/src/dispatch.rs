@@ -108,7 +108,7 @@ impl NodeState {
             Event::Init { members, incarnation, responder } => {
                 responder.respond(self.on_init(members, incarnation, step), step)
             }
-            Event::Join(progress) => self.on_join_progress(progress),
+            Event::Join(progress) => self.on_join_progress(progress, step),
         }
     }
 

@@ -155,7 +155,8 @@ pub enum Reason {
     OldAddressResponds(PeerId),
     #[error(
         "{0} has the data directory of {1}, but is the address of another member. Start it at its \
-         old address or at an unused one. If that other member is lost, remove {0} instead"
+         old address, or see docs/tasks/members.md#swapped-addresses. If that other member is lost, \
+         remove {0} instead"
     )]
     AddressInUse(PeerId, PeerId),
     #[error(
@@ -170,6 +171,20 @@ pub enum Reason {
     VoterUnavailable(PeerId),
     #[error("{0} is being repaired")]
     BeingRepaired(PeerId),
+    #[error("{0} has no data, and has not verified yet that this is its only group")]
+    GroupNotFound(PeerId),
+    #[error(
+        "this node has a copy of the data directory of {0}, which is running and is the member \
+         now. To add a member, start this node with an empty directory. See \
+         docs/tasks/members.md#copies-of-a-data-directory"
+    )]
+    CopyOfRunningMember(PeerId),
+    #[error(
+        "{0} has an initial configuration of only itself, so it would create a second group after \
+         the loss of its disk. Before you add a voter, restart it with `seeds` in the place of \
+         `initial_conf`"
+    )]
+    LoneFounder(PeerId),
 
     // Failure and shutdown.
     #[error("{0}")]
@@ -333,10 +348,11 @@ impl Reason {
             | Self::DirectoryOfVoter(..)
             | Self::AddressInUse(..)
             | Self::LeaderWithoutSeeds(_)
+            | Self::LoneFounder(_)
             | Self::InstallingNewerSnapshot => RaftError::EINVAL,
-            Self::GroupExists(_) => RaftError::EEXISTS,
+            Self::GroupExists(_) | Self::CopyOfRunningMember(_) => RaftError::EEXISTS,
             Self::OldAddressResponds(_) | Self::BeingRepaired(_) => RaftError::EBUSY,
-            Self::VoterUnavailable(_) => RaftError::EBUSY,
+            Self::VoterUnavailable(_) | Self::GroupNotFound(_) => RaftError::EBUSY,
             Self::ConditionFailed(_) => RaftError::ESTALE,
             Self::HistoryIdMismatch(..) => HISTORY_ID_MISMATCH,
             Self::InstallRetried => RaftError::EINTR,
@@ -413,7 +429,7 @@ const USE_CHANGE_ADVICE: &str =
 fn describe_divergence(divergence: &LogDivergence) -> String {
     let LogDivergence { leader, index } = divergence;
     format!(
-        "log divergence: entry {index} is committed on this node, but leader {leader} has a \
+        "log divergence: entry {index} may be committed on this node, but leader {leader} has a \
          different one. Keep the data directories of all members, because each side may have \
          data that the other lacks. This node stays inactive until you choose a side. If \
          you discard its data for this group, the leader restores it. For the procedure, \

@@ -95,6 +95,9 @@ pub struct NodeReport {
     pub is_listening: bool,
     /// A node that is or was a member, if a node with seeds and without a log knows of one.
     pub known_member: Option<PeerId>,
+    /// Why the node's place in the group needs attention, although it serves: it is a new member
+    /// that does not vote yet, or its initial configuration could create a second group.
+    pub membership_warning: Option<String>,
     /// What the node has done recently.
     pub activity: Activity,
     /// The checks that fail, each with the reason.

@@ -64,11 +64,11 @@ impl NodeState {
             return;
         }
         self.report_if_database_lost(step);
+        self.start_joining(step.now);
 
         // A node without a configuration needs the timer too: it can become a voter in this term.
         self.restart_election_timer(step);
         if self.conf.conf.is_empty() {
-            self.listen_for_existing_group(step.now);
             step.record(LogEvent::AwaitingMembership);
             return;
         }

@@ -552,6 +552,6 @@ fn second_import_is_refused() {
     let service = start(&first.backup).unwrap();
     block_on(service.handle().read(|_| ())).unwrap();
     block_on(service.shutdown()).unwrap();
-    assert_contains(start(&first.backup).unwrap_err(), "nothing was restored");
+    block_on(start(&first.backup).unwrap().shutdown()).unwrap();
     assert_contains(start(&second.backup).unwrap_err(), "not from this backup");
 }

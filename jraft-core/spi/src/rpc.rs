@@ -5,6 +5,7 @@
 //! byte streams instead; see `RuntimeBuilder::transport`.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -232,6 +233,14 @@ pub trait RaftClientService: Send + Sync + 'static {
     /// implementation always returns `None`.
     fn probe_port_closed(&self, _to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         ready(None)
+    }
+
+    /// Looks up the host name of `name`. A call to [`Endpoint::pinned_to`] reaches one address.
+    ///
+    /// The list is empty if the host is an IP address or was never found, and with the default
+    /// implementation.
+    fn addresses(&self, _name: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
+        ready(Vec::new())
     }
 
     /// Returns statistics for each known endpoint. The default implementation returns an empty

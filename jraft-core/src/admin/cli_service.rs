@@ -14,6 +14,7 @@ use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, RaftError, Status};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::client::route::endpoints;
 use crate::error::Error;
 use crate::rejection::{self, UNKNOWN_LEADER};
 use crate::service::admin::{REQUEST_TIMEOUT, query, rpc_status};
@@ -72,7 +73,7 @@ pub(super) enum Members {
 #[doc(alias = "CliServiceImpl")]
 pub struct CliService {
     pub(super) env: Env,
-    client: UserClient,
+    pub(super) client: UserClient,
     change_timeout: Duration,
     progress: Option<Progress>,
 }
@@ -152,15 +153,26 @@ impl CliService {
     }
 
     /// Asks `peer` which node is the leader, with the given timeout.
-    #[inline(never)]
     pub(super) fn request_leader<'a>(
         &'a self,
         group: &'a GroupId,
         peer: &'a PeerId,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<PeerId, Status>> {
+        self.request_leader_at(group, peer, Some(peer), timeout)
+    }
+
+    /// Asks `node` in the process of `peer`, or else any node of the group there.
+    #[inline(never)]
+    pub(super) fn request_leader_at<'a>(
+        &'a self,
+        group: &'a GroupId,
+        peer: &'a PeerId,
+        node: Option<&'a PeerId>,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<PeerId, Status>> {
         Box::pin(async move {
-            let request = GetLeaderRequest { group: group.clone(), peer: Some(peer.clone()) };
+            let request = GetLeaderRequest { group: group.clone(), peer: node.cloned() };
             match self.call(peer, RaftRequest::GetLeader(request), timeout).await {
                 Ok(RaftResponse::GetLeader(leader)) => Ok(leader),
                 Ok(_) => Err(unexpected_response(peer)),
@@ -201,6 +213,8 @@ impl CliService {
     /// # Errors
     /// - [`Error::Rejected`] with `EEXISTS` if one of these nodes has the group or knows that it
     ///   exists, with `EHOSTDOWN` if one does not respond, and with `EINVAL` if one has no seeds.
+    ///   Also with `EINVAL` if a seed is not the own address of the node that responds there: use
+    ///   [`init_members`](Self::init_members).
     /// - [`Error::Unknown`] if there is no leader after another 20 s. The call can be repeated.
     ///
     /// # Cancel safety
@@ -210,8 +224,27 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
     ) -> Result<Configuration, Error> {
-        let addresses = conf.peers().iter().chain(conf.learners()).map(PeerId::endpoint);
-        init(&self.client, &self.env, group, addresses.cloned().collect()).await
+        init(&self.client, &self.env, group, endpoints(conf), /* count */ None).await
+    }
+
+    /// Like [`init`](Self::init), but waits up to 60 s for exactly `count` voters and learners.
+    ///
+    /// Use it if a seed is a DNS name of several members, such as a headless service. DNS may list
+    /// only some of them at first, and each part would otherwise become a group.
+    ///
+    /// # Errors
+    /// Fails as `init` does. Returns [`Error::Rejected`] with `EINVAL` if it finds more nodes, and
+    /// with `EHOSTDOWN` if it finds fewer, as it does behind a load balancer.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the group may still be created.
+    pub async fn init_members(
+        &self,
+        group: &GroupId,
+        conf: &Configuration,
+        count: usize,
+    ) -> Result<Configuration, Error> {
+        init(&self.client, &self.env, group, endpoints(conf), Some(count)).await
     }
 
     /// Returns the voters and learners in the leader's configuration.

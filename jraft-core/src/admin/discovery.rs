@@ -14,6 +14,7 @@ use super::cli_service::{CliService, Members};
 use crate::rejection;
 use crate::service::admin::REQUEST_TIMEOUT;
 use crate::service::admin::reports::{Page, PageRequest, REPORTS_RPC};
+use crate::service::names::ask_each;
 use crate::status::inventory::{Inventory, Listing, SOFAJRAFT};
 
 /// Limits on the pages of one process and on the requests of one discovery, so that a faulty
@@ -103,18 +104,47 @@ impl CliService {
                     }
                     if queried.insert(key) {
                         requests.push(async move {
-                            (self.list_process(&peer, selected.as_ref(), timeout).await, peer)
+                            (self.list_name(&peer, selected.as_ref(), timeout).await, peer)
                         });
                     }
                 }
 
-                let Some((result, peer)) = requests.next().await else { return inventory };
-                for (report, _) in result.iter().flat_map(|page| &page.nodes) {
-                    discovered.extend(known_peers(report).cloned());
+                let Some((results, peer)) = requests.next().await else { return inventory };
+                for result in results {
+                    for (report, _) in result.iter().flat_map(|page| &page.nodes) {
+                        discovered.extend(known_peers(report).cloned());
+                    }
+                    let process = record(&mut inventory, &peer, result);
+                    if seeds.contains(&peer) && !inventory.seeds.contains(&process) {
+                        inventory.seeds.push(process);
+                    }
                 }
-                record(&mut inventory, &peer, result);
             }
         })
+    }
+
+    /// Lists the nodes in each process behind the address of `peer`.
+    ///
+    /// An address that fails beside others is omitted, because DNS may list it after its process
+    /// has gone. If that was a member, it is asked under its own address.
+    async fn list_name(
+        &self,
+        peer: &PeerId,
+        group: Option<&GroupId>,
+        timeout: Duration,
+    ) -> Vec<Result<Page, Listing>> {
+        let ask = async |process: Endpoint| {
+            let peer = if process == *peer.endpoint() { peer.clone() } else { process.into() };
+            self.list_process(&peer, group, timeout).await
+        };
+        let mut results = ask_each(&self.client, peer.endpoint(), ask).await;
+        if results.iter().any(Result::is_ok) {
+            results.retain(Result::is_ok);
+        } else if results.len() > 1 {
+            // SOFAJRaft responds only for the ID of its node, which may be this name.
+            return vec![self.list_process(peer, group, timeout).await];
+        }
+        results
     }
 
     /// Adds the nodes of `processes` to `inventory`, without discovering any other process.
@@ -242,24 +272,27 @@ impl CliService {
     }
 }
 
-/// Adds the result of listing the process of `peer` to `inventory`.
-fn record(inventory: &mut Inventory, peer: &PeerId, result: Result<Page, Listing>) {
+/// Adds the result of listing the process of `peer` to `inventory`, and returns the address
+/// under which it is recorded.
+fn record(inventory: &mut Inventory, peer: &PeerId, result: Result<Page, Listing>) -> Endpoint {
     let page = match result {
         Ok(page) => page,
         Err(failure) => {
             inventory.processes.entry(peer.endpoint().clone()).or_insert(failure);
-            return;
+            return peer.endpoint().clone();
         }
     };
 
     // A process is recorded under the address of its nodes, which may differ from the address that
     // was queried.
-    let address = page.nodes.first().map_or(peer, |(report, _)| &report.status.id).endpoint();
+    let address =
+        page.nodes.first().map_or(peer, |(report, _)| &report.status.id).endpoint().clone();
     inventory.processes.insert(address.clone(), Listing::Listed { hidden: page.hidden });
     inventory.process_reports.insert(address.clone(), page.process);
     for (report, metrics) in page.nodes {
         inventory.add(report, metrics);
     }
+    address
 }
 
 /// Returns the key that identifies the request about `peer`, unless `inventory` has its result.

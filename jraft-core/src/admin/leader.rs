@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use jraft_consensus::Rejection;
-use jraft_spi::env::BoxFuture;
-use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
+use jraft_spi::env::{BoxFuture, MonoTime};
+use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, RaftError, Status};
 
 use super::cli_service::CliService;
 use crate::rejection;
+use crate::service::names::ask_each;
 
 /// The total timeout for querying all members of a group.
 pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -70,8 +71,7 @@ impl CliService {
                 if !delay.is_zero() {
                     self.env.sleep(delay).await;
                 }
-                let response = self.request_leader(group, &peer, deadline.since(clock.now())).await;
-                (peer, response)
+                (peer.clone(), self.leader_behind(group, peer, deadline).await)
             };
             let mut requests = FuturesUnordered::new();
             for (peer, position) in conf.peers().iter().zip(0..) {
@@ -109,6 +109,30 @@ impl CliService {
             }
             Err(rejection::from_remote_status(no_leader_error(group, conf, &errors)))
         })
+    }
+
+    /// Asks `peer` which node is the leader. If no node has that ID, it may be a name of several
+    /// members, so this asks each process behind it.
+    async fn leader_behind(
+        &self,
+        group: &GroupId,
+        peer: PeerId,
+        deadline: MonoTime,
+    ) -> Result<PeerId, Status> {
+        let time_left = || deadline.since(self.env.clock.now());
+        let error = match self.request_leader(group, &peer, time_left()).await {
+            Err(error) if error.is(RaftError::ENOENT) => error,
+            response => return response,
+        };
+        // Leave the time to ask the leader, even if one address does not respond.
+        let ask = async |process: Endpoint| {
+            self.request_leader_at(group, &process.into(), /* node */ None, time_left() / 2).await
+        };
+        let responses = ask_each(&self.client, peer.endpoint(), ask).await.into_iter();
+        let is_of_member = |error: &Status| error.is(RaftError::EAGAIN);
+        let of_members =
+            responses.filter(|response| response.as_ref().err().is_none_or(is_of_member));
+        of_members.min_by_key(Result::is_err).unwrap_or(Err(error))
     }
 }
 

@@ -65,7 +65,7 @@ mod load;
 mod local;
 mod protocol;
 mod queued_requests;
-mod route;
+pub(crate) mod route;
 mod sender;
 mod server;
 

@@ -129,7 +129,7 @@ impl Route {
 }
 
 /// Returns the distinct addresses of the voters and learners.
-pub(super) fn endpoints(members: &Configuration) -> Vec<Endpoint> {
+pub(crate) fn endpoints(members: &Configuration) -> Vec<Endpoint> {
     let mut endpoints = Vec::new();
     for member in members.peers().iter().chain(members.learners()) {
         if !endpoints.contains(member.endpoint()) {

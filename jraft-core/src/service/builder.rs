@@ -105,8 +105,6 @@ pub struct RaftGroupBuilder {
     #[cfg(feature = "wal")]
     recover_from: Option<std::path::PathBuf>,
     #[cfg(feature = "wal")]
-    may_be_restored: bool,
-    #[cfg(feature = "wal")]
     database_dir: Option<std::path::PathBuf>,
     hooks: Hooks,
     is_in_memory: bool,
@@ -140,8 +138,6 @@ impl RaftGroupBuilder {
             #[cfg(feature = "wal")]
             recover_from: None,
             #[cfg(feature = "wal")]
-            may_be_restored: false,
-            #[cfg(feature = "wal")]
             database_dir: None,
             hooks: Hooks::default(),
             is_in_memory: false,
@@ -151,17 +147,20 @@ impl RaftGroupBuilder {
     }
 
     /// Sets the addresses at which this member looks for its group, separated by commas. One that
-    /// is up is enough, and the list may include this member.
+    /// is up is enough, and the list may include this member. A DNS name stands for all its
+    /// addresses, so one name of all members is enough. A load balancer is no seed.
     ///
     /// Every member can then run the same command for its whole life:
     ///
     /// - **Without data**, it never creates a group. It joins the group of its seeds, or is
     ///   repaired if its address is a member already. If there is no group, it waits for
-    ///   `jraft-admin init` or [`RaftGroupService::init`].
+    ///   `jraft-admin init` or [`RaftGroupService::init`]. Once it has seen two groups with its
+    ///   name, it enters neither. A new member is a learner for its first minute, unless its
+    ///   address is a seed of the leader or the group has fewer than three voters.
     /// - **With data**, it starts even if no seed is up.
     /// - **With data at a new address**, it replaces its old address, provided that the other
     ///   members have a quorum. It [stops](RaftGroupService::stopped) with an error if the old
-    ///   address still runs on a copy of that data.
+    ///   address still runs on a copy of that data, and from then on waits for an operator.
     /// - **After its removal**, it stays outside the group until its directory is emptied.
     ///
     /// The start does not wait for any of this. Until the node has joined, it is not ready, and its
@@ -300,21 +299,16 @@ impl RaftGroupBuilder {
     /// after an earlier recovery. [`NodeStatus::no_leader`](crate::status::NodeStatus::no_leader)
     /// then gives the reason and the remedy.
     ///
-    /// Remove this call once the new group has started. From then on, the start fails with an error
-    /// that says that nothing was restored, so a successful start always means that the member has
-    /// the state of the backup. It also fails if the directory holds other data of this group.
+    /// A member that has continued since it was restored from this backup starts with its data, and
+    /// logs that nothing was restored. So does any restored member whose backup has been deleted.
+    /// The start fails if the directory holds other data of this group.
+    ///
+    /// Remove this call once the new group has started: if all members lost their disks, they would
+    /// otherwise restore the backup again.
     #[cfg(feature = "wal")]
     pub fn recover_from(mut self, snapshot: impl Into<std::path::PathBuf>) -> Self {
         self.recover_from = Some(snapshot.into());
         self
-    }
-
-    /// Like [`recover_from`](Self::recover_from), but also starts a group that has continued since
-    /// it was restored from `snapshot`. For a caller that cannot record when the restore ends.
-    #[cfg(feature = "wal")]
-    pub(crate) fn recover_once_from(mut self, snapshot: std::path::PathBuf) -> Self {
-        self.may_be_restored = true;
-        self.recover_from(snapshot)
     }
 
     /// Supplies the [database file](crate::internal::DATABASE_FILE) for
@@ -573,13 +567,10 @@ impl RaftGroupBuilder {
                     "members with seeds need the requests that `disable_cli` denies",
                 ));
             }
-            Some(listed) if self.is_restoring() && !listed.contains(&id.peer) => {
-                return Err(invalid(
-                    "only the seeds are restored, and it is not one of them. Start it without the \
-                     backup, and it joins the restored group",
-                ));
+            // Any other member is not restored, but may have moved since it was.
+            Some(listed) if self.is_restoring() && listed.contains(&id.peer) => {
+                initial_conf = listed.clone();
             }
-            Some(listed) if self.is_restoring() => initial_conf = listed.clone(),
             Some(_) => {}
         }
         check_identity(&id.peer, &initial_conf).map_err(|reason| invalid(&reason))?;
@@ -634,7 +625,6 @@ impl RaftGroupBuilder {
                 path: super::runtime::directories::DirPath::new(path),
                 is_shared: self.is_data_dir_shared,
                 recover_from: self.recover_from,
-                may_be_restored: self.may_be_restored,
                 has_store: self.hooks.on_open.is_some(),
             }),
             hooks: self.hooks,

@@ -116,9 +116,25 @@ impl<H> RaftGroupService<H> {
     /// # Cancel safety
     /// If the future is dropped, the group may still be created.
     pub async fn init(&self) -> Result<Configuration, Error> {
+        self.init_with(/* count */ None).await
+    }
+
+    /// Like [`init`](Self::init), for exactly `count` members. Use it if a seed is a DNS name of
+    /// several members.
+    ///
+    /// # Errors
+    /// Fails as [`CliService::init_members`](crate::admin::CliService::init_members) does.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the group may still be created.
+    pub async fn init_members(&self, count: usize) -> Result<Configuration, Error> {
+        self.init_with(Some(count)).await
+    }
+
+    async fn init_with(&self, count: Option<usize>) -> Result<Configuration, Error> {
         let Member { node, runtime, .. } = &*self.member.0;
         let address = node.id().endpoint().clone();
-        init(&runtime.user_client(), &runtime.env(), node.group(), vec![address]).await
+        init(&runtime.user_client(), &runtime.env(), node.group(), vec![address], count).await
     }
 
     /// Registers a request processor on the node's listener. Does nothing if the node has stopped.

@@ -17,6 +17,7 @@ mod group_service;
 #[cfg(feature = "axum")]
 pub(crate) mod http_error;
 pub(crate) mod logging;
+pub(crate) mod names;
 mod plan;
 mod processors;
 mod runtime;

@@ -50,8 +50,6 @@ pub(super) struct DataDirPlan {
     pub(super) is_shared: bool,
     /// A copied snapshot from which the group is initialized if it is new.
     pub(super) recover_from: Option<PathBuf>,
-    /// Whether the group may have continued since it was restored from that snapshot.
-    pub(super) may_be_restored: bool,
     /// Whether the node has a store, which imports its data directly from that snapshot.
     pub(super) has_store: bool,
 }
@@ -62,7 +60,7 @@ impl Storages {
     /// a snapshot if that is requested.
     pub(super) async fn fill_from_directory(
         &mut self,
-        DataDirPlan { path, is_shared, recover_from, may_be_restored, has_store }: DataDirPlan,
+        DataDirPlan { path, is_shared, recover_from, has_store }: DataDirPlan,
         id: &NodeId,
         members: &Configuration,
         options: &NodeOptions,
@@ -97,13 +95,15 @@ impl Storages {
                 self.restored_export = Some(backup_dir::open_export(runtime.disk(), &backup));
             }
             let omitted = has_store.then_some(crate::state_machine::DATABASE_FILE);
-            let recover = move || match dir.recover(&group, &members, &backup, omitted)? {
-                Restore::Skipped if !may_be_restored => Err(nothing_restored(&group, &backup)),
-                Restore::Skipped | Restore::AtBackup => Ok(()),
-            };
-            if let Err(error) = run_blocking(env, "recover", recover).await {
-                engine.release().await;
-                return Err(error.into());
+            let notice = nothing_restored(&group, &backup);
+            let recover = move || dir.recover(&group, &members, &backup, omitted);
+            match run_blocking(env, "recover", recover).await {
+                Ok(Restore::AtBackup) => {}
+                Ok(Restore::Skipped) => slog::warn!(env.log, "{notice}"),
+                Err(error) => {
+                    engine.release().await;
+                    return Err(error.into());
+                }
             }
         }
         self.engine = Some(engine);
@@ -132,13 +132,13 @@ async fn check_owner(
 }
 
 #[cfg(feature = "wal")]
-fn nothing_restored(group: &GroupId, backup: &Path) -> StorageError {
-    StorageError::Other(format!(
-        "nothing was restored from {}, because the data directory already has group {group}. To \
-         continue with that data, start the node without `recover_from`. To discard it, use an \
-         empty data directory on every member",
+fn nothing_restored(group: &GroupId, backup: &Path) -> String {
+    format!(
+        "nothing was restored from {}, because the data directory already has group {group}. The \
+         node continues with that data, and no longer needs `recover_from`. To discard the data, \
+         use an empty data directory on every member",
         backup.display()
-    ))
+    )
 }
 
 #[cfg(feature = "wal")]

@@ -22,7 +22,7 @@ pub(crate) const SPLIT_BRAIN_ADVICE: &str = "see docs/tasks/divergence.md#split-
 pub struct Inventory {
     /// The group to which the inventory is limited.
     pub selected: Option<GroupId>,
-    /// The processes that the operator has named.
+    /// The addresses that the operator has named, and those of the processes behind them.
     pub seeds: Vec<Endpoint>,
     /// Each process that was queried.
     pub processes: BTreeMap<Endpoint, Listing>,
@@ -135,7 +135,7 @@ impl Inventory {
         error: &Status,
     ) -> Option<String> {
         let is_member = self.has_member_at(process);
-        if !is_member && !self.seeds.iter().any(|seed| seed.is_same_address(process)) {
+        if !is_member && !self.is_seed(process) {
             return None;
         }
         let error = error.message();
@@ -174,6 +174,11 @@ impl Inventory {
             ))
         };
         self.processes.iter().filter_map(describe)
+    }
+
+    /// Returns whether the operator has named `process`.
+    pub fn is_seed(&self, process: &Endpoint) -> bool {
+        self.seeds.iter().any(|seed| seed.is_same_address(process))
     }
 
     /// Returns whether `process` is a member of at least one group.

@@ -79,6 +79,7 @@ pub(super) fn assess_processes(
         let mut warnings =
             BTreeSet::from_iter(report.into_iter().flat_map(ProcessReport::warnings));
         warnings.extend(nodes.clone().find_map(NodeReport::clock_warning));
+        warnings.extend(nodes.clone().find_map(|node| node.membership_warning.clone()));
         for kind in [ProblemKind::Repaired, ProblemKind::NotComparable] {
             warnings.extend(warning_of_groups(nodes.clone(), kind));
         }

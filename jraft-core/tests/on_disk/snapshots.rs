@@ -77,9 +77,9 @@ fn backup_restores_group_but_checkpoint_does_not() {
         cluster.add(A, 1).await;
         cluster.stop(&ALL).await;
 
-        let result = cluster.try_start(A, cluster.builder(A).recover_from(&backup)).await;
-        assert!(result.as_ref().unwrap_err().contains("nothing was restored"), "{result:?}");
-        cluster.start(&ALL).await;
+        for i in ALL {
+            cluster.try_start(i, cluster.builder(i).recover_from(&backup)).await.unwrap();
+        }
         cluster.assert_sum(6).await;
     });
 }

@@ -117,11 +117,11 @@ fn start_fails_unless_it_restores_the_backup() {
         assert_eq!(add(&service, 1).await, 11);
         service.shutdown().await.unwrap();
         assert_rejected("/monday").await;
-        for backup in ["/tuesday", "/typo"] {
-            let error = restore(&host, "g", backup).await.unwrap_err().to_string();
-            assert!(error.starts_with(&format!("nothing was restored from {backup}")), "{error}");
+        for (backup, sum) in [("/tuesday", 12), ("/deleted", 13)] {
+            let service = restore(&host, "g", backup).await.unwrap();
+            assert_eq!(add(&service, 1).await, sum);
+            service.shutdown().await.unwrap();
         }
-        assert_eq!(add(&host.start("g").await, 1).await, 12);
     });
 }
 

@@ -31,12 +31,13 @@ impl Channel {
     /// Performs the handshakes of the network and of the protocol.
     pub(super) async fn open(stream: Box<dyn Stream>, connection: &Connection) -> io::Result<Self> {
         let options = &connection.shared.options;
-        let stream = connection.shared.net.client_handshake(stream, &connection.to).await?;
+        let name = connection.to.unpinned().map_or_else(|| connection.to.clone(), |(name, _)| name);
+        let stream = connection.shared.net.client_handshake(stream, &name).await?;
         match options.rpc_protocol {
             RpcProtocol::Bolt => Ok(Self::Bolt(stream)),
             #[cfg(feature = "grpc")]
             RpcProtocol::Grpc => {
-                let channel = GrpcChannel::open(stream, &connection.to, options.frame_limit());
+                let channel = GrpcChannel::open(stream, &name, options.frame_limit());
                 Ok(Self::Grpc(Box::new(Box::pin(channel).await?)))
             }
             #[cfg(not(feature = "grpc"))]

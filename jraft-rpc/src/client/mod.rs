@@ -18,6 +18,7 @@ mod resolver;
 mod session;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI32;
 use std::time::Duration;
@@ -131,6 +132,11 @@ impl RaftClientService for BoltClient {
 
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         Box::pin(probe::detect_closed_port(Arc::clone(&self.shared), to.clone()))
+    }
+
+    fn addresses(&self, name: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
+        let peer = self.peer(name);
+        Box::pin(async move { peer.addresses().await })
     }
 
     fn stats(&self) -> Vec<PeerStats> {

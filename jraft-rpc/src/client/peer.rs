@@ -17,10 +17,12 @@
 //! The tests `heartbeats_votes_and_user_requests_bypass_entries` and
 //! `preserves_call_order_from_any_thread` check the separation and the order.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::Endpoint;
+use jraft_spi::env::MonoTime;
 use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::stats::PeerStats;
 
@@ -28,6 +30,9 @@ use super::connection::{Connection, LivenessSignals, Shared};
 use super::pending_calls::Waiter;
 use super::resolver::Resolver;
 use crate::convert::EncodedRequest;
+
+/// How long [`Peer::addresses`] reuses a result, so that the groups of a process share a lookup.
+const LOOKUP_REUSE_TIME: Duration = Duration::from_millis(250);
 
 /// A remote endpoint and the connections to it.
 pub(super) struct Peer {
@@ -37,6 +42,8 @@ pub(super) struct Peer {
     urgent: Arc<Connection>,
     /// Carries application requests and snapshot files.
     requests: Arc<Connection>,
+    /// The resolver of [`Self::addresses`], and until when its result is reused.
+    lookup: tokio::sync::Mutex<(Resolver, MonoTime)>,
 }
 
 /// Selects the connection that carries a request.
@@ -90,7 +97,21 @@ impl Peer {
             bulk: connection(TrafficClass::Bulk, &bulk, [&urgent, &requests]),
             urgent: connection(TrafficClass::Urgent, &urgent, [&bulk, &requests]),
             requests: connection(TrafficClass::Requests, &requests, [&bulk, &urgent]),
+            lookup: (resolver.sibling(), MonoTime::ZERO).into(),
         }
+    }
+
+    /// Looks up the endpoint's host name. If that fails, returns the last addresses that it had.
+    pub(super) async fn addresses(&self) -> Vec<SocketAddr> {
+        let Shared { env, net, options, .. } = &*self.bulk.shared;
+        let (resolver, reused_until) = &mut *self.lookup.lock().await;
+        if env.clock.now() >= *reused_until {
+            let timeout = Duration::from_millis(options.rpc_connect_timeout_ms);
+            // A call to the name reports the error.
+            drop(resolver.refresh(env, &**net, &self.bulk.to, timeout).await);
+            *reused_until = env.clock.now() + LOOKUP_REUSE_TIME;
+        }
+        resolver.addresses()
     }
 
     /// Queues a call, or fails it immediately. Each connection opens on its first call.

@@ -94,6 +94,9 @@ impl Connection {
 
     /// Resolves the host name and connects. The connect timeout applies to each of the two steps.
     async fn connect_by_name(&self) -> Result<(Box<dyn Stream>, Vec<SocketAddr>), Failure> {
+        if let Some((_, address)) = self.to.unpinned() {
+            return Ok((self.connect_to_addresses(&[address]).await?, Vec::new()));
+        }
         let Shared { env, net, .. } = &*self.shared;
         let timeout = self.connect_timeout();
         let lookup = self.resolver.refresh(env, &**net, &self.to, timeout).await;

@@ -10,7 +10,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use jraft_spi::message::{
     AppendEntriesRequest, AppendKind, EncodedBatch, EntryBatch, LeaseRequest, StartMethod,
-    SupportedVersions,
+    SupportedVersions, TermIds,
 };
 use jraft_spi::{EntryPeers, EntryType, LogEntry, LogId, LogIndex, PeerId, Term};
 use smallvec::SmallVec;
@@ -59,6 +59,9 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
     }
     for number in request.history_id.to_wire() {
         put_extension(&mut fields, HISTORY_ID_KEY, number);
+    }
+    for number in request.term_ids.to_wire() {
+        put_extension(&mut fields, TERM_IDS_KEY, number);
     }
     if let Some(time) = request.group_time_us {
         put_extension(&mut fields, GROUP_TIME_KEY, time);
@@ -237,6 +240,7 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
         commit_latency_ms: raw_request.commit_latency_ms,
         lease: raw_request.lease,
         history_id: raw_request.history_id.value(),
+        term_ids: TermIds::from_wire(&raw_request.term_ids),
         versions: SupportedVersions::from_numbers(
             raw_request.protocol_version,
             raw_request.app_version,
@@ -298,6 +302,7 @@ struct RawRequest<'a> {
     commit_latency_ms: u32,
     lease: Option<LeaseRequest>,
     history_id: HistoryIdField,
+    term_ids: Vec<u64>,
     /// The protocol version. Like `app_version`, it is 0 if the field is absent.
     protocol_version: u32,
     app_version: u32,
@@ -336,6 +341,9 @@ impl<'a> RawRequest<'a> {
                 GROUP_TIME => raw_request.group_time_us = Some(reader.int64(key)?.cast_unsigned()),
                 START_METHOD => raw_request.start_method = reader.int64(key)?.cast_unsigned(),
                 HISTORY_ID => raw_request.history_id.push(reader.int64(key)?),
+                TERM_IDS if raw_request.term_ids.len() < 2 * TermIds::MAX_LEN => {
+                    raw_request.term_ids.push(reader.int64(key)?.cast_unsigned());
+                }
                 _ => reader.skip(key)?,
             }
         }
@@ -416,6 +424,8 @@ const OTHER_HISTORY: u64 = 132;
 const OTHER_HISTORY_KEY: [u8; 2] = [0xa0, 0x08];
 const OFFERS_REPAIR: u64 = 133;
 const OFFERS_REPAIR_KEY: [u8; 2] = [0xa8, 0x08];
+const TERM_IDS: u64 = 134;
+const TERM_IDS_KEY: [u8; 2] = [0xb0, 0x08];
 const COMMIT_LATENCY: u64 = 131;
 const COMMIT_LATENCY_KEY: [u8; 2] = [0x98, 0x08];
 

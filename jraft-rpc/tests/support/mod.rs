@@ -399,6 +399,7 @@ pub fn append_with_payloads(first_index: u64, payloads: Vec<Bytes>) -> RaftReque
         entries: EntryBatch::new(payloads.into_iter().enumerate().map(entry).collect()),
         is_peer_unhealthy: false,
         is_voter_of_other_history: false,
+        term_ids: Default::default(),
         offers_repair: false,
         commit_latency_ms: 0,
         lease: None,

@@ -76,7 +76,9 @@ impl DataDir {
         }
         if members.is_empty() {
             return Err(StorageError::Other(format!(
-                "cannot restore group {group} without an initial configuration: list its members"
+                "cannot restore group {group} on this node: only the seeds are restored, or the \
+                 members of an initial configuration. List the own address of each restored member \
+                 there. Start any other one without the backup, and it joins the restored group"
             )));
         }
         let source = FileSnapshot::open(&self.disk, backup_dir, omitted)?;
@@ -132,7 +134,7 @@ impl DataDir {
     ) -> Result<Restore, StorageError> {
         let log = dir.wal.open_group(group, /* initial_meta */ &[])?;
         let meta = log.storage.load_meta()?.and_then(|bytes| RaftMeta::decode(&bytes).ok());
-        let stored_id = meta.unwrap_or_default().history_id;
+        let RaftMeta { history_id: stored_id, restored_as, .. } = meta.unwrap_or_default();
         // The operator may have deleted the backup after the restore.
         let table = FileSnapshot::table_in(&self.disk, backup_dir);
         let is_from_backup = table.as_ref().map(|table| starts_at(stored_id, table));
@@ -142,12 +144,13 @@ impl DataDir {
         if was_restored && is_from_backup == Some(true) && has_no_new_entry {
             return Ok(Restore::AtBackup);
         }
-        if was_restored || stored_id == HistoryId::UNKNOWN {
+        let was_recovered_since = table.is_some_and(|table| starts_at(restored_as, &table));
+        if was_restored || was_recovered_since || stored_id == HistoryId::UNKNOWN {
             return Ok(Restore::Skipped);
         }
         Err(StorageError::Other(format!(
-            "cannot restore {} into {}: group {group} has data that is not from this backup, or \
-             has been recovered again since. {NOT_EMPTY_ADVICE}",
+            "cannot restore {} into {}: group {group} has data that is not from this backup. \
+             {NOT_EMPTY_ADVICE}",
             backup_dir.display(),
             self.path.display()
         )))
@@ -197,6 +200,7 @@ impl DataDir {
         let forced_conf = Some(ForcedConfiguration { members: members.clone(), up_to_term: term });
         let mut meta = RaftMeta::new(term, /* voted_for */ None);
         meta.history_id = history_id;
+        meta.restored_as = history_id;
         meta.forced_conf = forced_conf;
         // Like a snapshot that is installed from a leader, this one is ahead of the local log.
         let is_from_leader = true;

@@ -126,9 +126,8 @@ case_backup() {
   check_healthy "after the restore"
   stop_all
   start_server 1 --recover-from "$work_dir/backup"
-  wait "${pid[1]}"
-  status=$?
-  check "a restart with the same option is rejected" "$status == 1 && $(count_lines 'nothing was restored') == 1"
+  check_within 10 "a restart with the same option restores nothing" grep -qs 'nothing was restored' "$work_dir/1.err"
+  stop_all
   restart_all
   check "a restart without it keeps later writes" "$(client "$peers" get) + 0 == $restored + 1"
   check_within 20 "all members have the same rows" has_equal_states

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use jraft_core::env::BoxFuture;
+use jraft_core::internal::{HEADLESS_ADVICE, may_hide_processes};
 use jraft_core::members::Endpoint;
 use jraft_core::status::ProblemKind;
 
@@ -23,7 +24,8 @@ use crate::sync::random_id;
 pub struct InitOptions {
     /// The settings of the new cluster.
     pub settings: Settings,
-    /// The number of machines that must be up. Default: the number of replicas.
+    /// The number of machines that must be up. Default: the number of replicas. Required if a seed
+    /// is a DNS name of several machines, of which DNS may list only some at first.
     pub min_machines: Option<usize>,
 }
 
@@ -104,8 +106,7 @@ impl Admin {
         };
         placement.validate()?;
 
-        let needed = options.min_machines.unwrap_or(options.settings.replicas).max(1);
-        let reports = self.retry(|| self.waiting_machines(needed)).await?;
+        let reports = self.retry(|| self.waiting_machines(options)).await?;
         placement.name.clone_from(&reports[0].name);
         let common_version = reports.iter().map(|report| report.app_version).min();
         placement.app_versions.allowed = common_version.expect("at least one machine is needed");
@@ -123,7 +124,7 @@ impl Admin {
         Ok(placement)
     }
 
-    async fn waiting_machines(&self, needed: usize) -> Result<Vec<Arc<Report>>> {
+    async fn waiting_machines(&self, options: InitOptions) -> Result<Vec<Arc<Report>>> {
         self.directory.refresh().await;
         if self.directory.version().is_some() {
             return Err(Error::Exists);
@@ -141,16 +142,31 @@ impl Admin {
             }
         }
 
+        let is_open = |(name, report): &(&Endpoint, &Result<Arc<Report>>)| {
+            report.as_ref().is_ok_and(|report| may_hide_processes(name, &report.address))
+                && machines.iter().any(|machine| machine.peers.contains(*name))
+        };
+        let open_name = reports.iter().find(is_open).map(|(name, _)| name);
+        if let Some(name) = open_name.filter(|_| options.min_machines.is_none()) {
+            let message = format!(
+                "{name} is not the own address of the machine that responds there, so further ones \
+                 may be missing. State how many there are, as in `--machines 3`"
+            );
+            return Err(Error::InvalidInput(message.into()));
+        }
+
+        let needed = options.min_machines.unwrap_or(options.settings.replicas).max(1);
         let total = needed.max(machines.len() + errors.len());
         self.report("machines are up", machines.len(), total, &list(&errors));
         if !errors.is_empty() {
             let message = format!("all seeds must be up: {}", list(&errors));
             return Err(Error::from_probes(message, errors));
         }
+        let advice = open_name.map(|_| format!(". {HEADLESS_ADVICE}")).unwrap_or_default();
         ensure!(
             machines.len() >= needed,
             Unavailable,
-            "only {} of {needed} machines are up",
+            "only {} of {needed} machines are up{advice}",
             machines.len()
         );
         Ok(machines)

@@ -62,6 +62,9 @@ struct Observed {
     hints: BTreeSet<Endpoint>,
     /// The machines that reach another process at the address of this one.
     refused_by: BTreeSet<Endpoint>,
+    /// The cluster ID of each machine that this one could join, until it has done so. A machine
+    /// stays listed while it does not respond.
+    clusters: BTreeMap<Endpoint, u32>,
     down_for: BTreeMap<Endpoint, Duration>,
     leaderless_for: BTreeMap<Group, Duration>,
 }

@@ -7,11 +7,12 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use jraft_core::internal::ask_each;
 use jraft_core::members::Endpoint;
 
-use super::Directory;
+use super::{Directory, Observed};
 use crate::error::{Error, Result, ensure, list};
-use crate::placement::{Placement, Relation};
+use crate::placement::{MAX_MACHINES, Placement, Relation};
 use crate::protocol::{Probe, ProbeResponse, ReplicaState, Report, call};
 
 impl Directory {
@@ -72,6 +73,10 @@ impl Directory {
     pub(crate) async fn introduce(&self) -> Result<()> {
         let me = self.me().expect("only a machine introduces itself").clone();
         tokio::join!(biased; self.probe(me), self.refresh());
+        // A machine without data adopts no placement before it has asked all its seeds.
+        if self.version().is_none() {
+            self.refresh().await;
+        }
         let refused_by = self.observed.lock().refused_by.clone();
         if !refused_by.is_empty() {
             return Err(self.duplicate_error(&refused_by));
@@ -106,17 +111,69 @@ impl Directory {
     }
 
     async fn probe(&self, address: Endpoint) -> Endpoint {
-        let sender = self.own.as_ref().map(|own| own.process.clone());
-        let response =
-            call(&self.runtime, &address, &Probe { sender, known: self.version() }).await;
-        if response.as_ref().is_ok_and(|response| response.is_sender_duplicate) {
+        let responses = self.ask(&address).await;
+        if responses.iter().flatten().any(|response| response.is_sender_duplicate) {
             self.observed.lock().refused_by.insert(address.clone());
         } else {
             self.observed.lock().refused_by.remove(&address);
         }
-        let report = response.and_then(|response| self.accept(&address, response));
-        self.record(address.clone(), report);
+        responses.iter().flatten().for_each(|response| self.note_cluster(&address, response));
+
+        let reports = responses.into_iter().map(|response| self.accept(&address, response?));
+        // A name counts as down while any machine behind it does, because that may have a cluster.
+        let severity =
+            |report: &Result<_>| (matches!(report, Err(Error::OtherCluster(_))), report.is_err());
+        let worst = reports.max_by_key(severity).expect("each address has a result");
+        self.record(address.clone(), worst);
         address
+    }
+
+    /// Sends a probe. Until a placement lists the machines, it goes to each one behind `address`.
+    async fn ask(&self, address: &Endpoint) -> Vec<Result<ProbeResponse>> {
+        let sender = self.own.as_ref().map(|own| own.process.clone());
+        let probe = &Probe { sender, known: self.version() };
+        let ask = async |machine: Endpoint| call(&self.runtime, &machine, probe).await;
+        match probe.known {
+            Some(_) => vec![ask(address.clone()).await],
+            None => ask_each(&self.runtime.user_client(), address, ask).await,
+        }
+    }
+
+    /// Remembers the cluster of a responding machine, if this one has no data and could join it.
+    fn note_cluster(&self, from: &Endpoint, response: &ProbeResponse) {
+        let Some(own) = self.own.as_ref().filter(|_| self.version().is_none()) else { return };
+        let is_candidate = |placement: &&Arc<Placement>| {
+            placement.name == own.cluster_name
+                && (self.seeds.contains(from) || self.may_join(placement))
+        };
+        let candidate = response.placement.as_ref().filter(is_candidate);
+        let clusters = &mut self.observed.lock().clusters;
+        clusters.remove(&response.report.address);
+        if let Some(placement) = candidate.filter(|_| clusters.len() < 2 * MAX_MACHINES) {
+            clusters.insert(response.report.address.clone(), placement.version.cluster_id);
+        }
+    }
+
+    /// Fails if a machine without data has not asked all its seeds yet, or has seen two clusters.
+    /// Nothing shows which of those is the right one.
+    fn check_only_cluster(&self) -> Result<()> {
+        let Some(me) = self.me().filter(|_| self.version().is_none()) else { return Ok(()) };
+        let Observed { clusters, reports, .. } = &*self.observed.lock();
+        let mut machines = clusters.iter();
+        if let Some((first, first_id)) = machines.next()
+            && let Some((second, _)) = machines.find(|(_, id)| *id != first_id)
+        {
+            let message = format!(
+                "this machine has no data, and has seen two clusters with its name: one has \
+                 {first}, and the other {second}. It enters neither. See \
+                 docs/tasks/members.md#two-groups"
+            );
+            return Err(Error::OtherCluster(message.into()));
+        }
+        let unasked = self.seeds.iter().filter(|seed| *seed != me && !reports.contains_key(seed));
+        let unasked = list(unasked);
+        ensure!(unasked.is_empty(), Unavailable, "{unasked} has not responded yet");
+        Ok(())
     }
 
     /// Returns whether a machine without data may join a cluster that has contacted it. Another
@@ -155,6 +212,7 @@ impl Directory {
                 OtherCluster,
                 "the cluster of {from} has none of the seeds"
             );
+            self.check_only_cluster()?;
             self.check_recoveries(&placement, &report)?;
             self.update(placement)?;
         }

@@ -198,7 +198,7 @@ async fn start(
         Group::Shard(shard) => {
             let backup_id = origin.and_then(Origin::backup_id);
             if let Some(backup_id) = backup_id {
-                builder = builder.recover_once_from(host.data.upload(backup_id, shard).path);
+                builder = builder.recover_from(host.data.upload(backup_id, shard).path);
             }
             let start = |builder| start_shard(builder, shard, mode);
             start_with_import(host, shard, name, backup_id, builder, start).await

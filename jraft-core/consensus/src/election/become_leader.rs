@@ -42,6 +42,7 @@ impl NodeState {
         let leadership = Leadership::new(setup, self.term, &self.conf, last, step.now);
         self.leadership = Some(Box::new(leadership));
         self.lead_history(step.now);
+        self.generate_term_id(step.now);
         self.adopt_voter_reports(candidacy, step.now);
 
         self.append_conf(self.conf.conf.clone(), self.conf.old_conf.clone(), step);

@@ -55,6 +55,7 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         joins_as_learner: false,
         is_listening: false,
         known_member: None,
+        membership_warning: None,
         activity: Activity::default(),
         failed_checks: BTreeMap::new(),
         peers: BTreeMap::new(),
@@ -89,6 +90,8 @@ impl NodeState {
         report.latest_history_id = self.history_id();
         report.removed = self.is_removed(now);
         self.add_seeds_to_report(now, report);
+        report.membership_warning =
+            self.promotion_warning().or_else(|| self.grown_founder_warning());
         let backup = self.snapshots.backup.map(|backup| backup.last);
         report.full_snapshot = backup.unwrap_or_else(|| self.snapshots.last_full()).index;
 

@@ -124,6 +124,7 @@ impl NodeState {
             ConfigurationError::Mismatch { .. } => Reason::ConditionFailed(error.to_string()),
             _ => Reason::InvalidChange(error.to_string()),
         })?;
+        self.check_founder_may_grow(&new_conf)?;
         match self.conf.conf.peers().iter().find(|peer| new_conf.is_learner(peer)) {
             Some(peer) => Err(Reason::InvalidChange(format!(
                 "{peer} is a voter; remove it before adding it as a learner"

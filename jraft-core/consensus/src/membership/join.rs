@@ -24,6 +24,11 @@
 //! | neither | no | adds the member, unless the quorum would then depend on it |
 //! | neither | yes | refuses, because the member was removed |
 //!
+//! A voter raises the quorum for good, even if it was only a job that ran the same command for some
+//! seconds. A new member is therefore a learner until it has run for [`LEARNER_TIME`], unless it is
+//! a seed of the leader or the group has fewer than three voters. It repeats its request until the
+//! leader has promoted it.
+//!
 //! Each change is an ordinary one, by joint consensus, so a wrong decision could not lose a write.
 //! The tests are in `joining.rs`.
 
@@ -37,6 +42,7 @@ use serde::{Deserialize, Serialize};
 
 use super::is_member;
 use crate::effect::Step;
+use crate::leadership::LeaderOnly;
 use crate::node_state::NodeState;
 use crate::reason::Reason;
 use crate::recovery::history_id::check_history;
@@ -47,6 +53,11 @@ use crate::report::NodeReport;
 pub const REFUSED: &str = "this data directory is no longer that of a member: it was removed from \
     the group, or another directory has taken its place. To join as a new member, start with an \
     empty one";
+
+/// How long a new member must have run to become a voter.
+pub const LEARNER_TIME: Duration = Duration::from_secs(60);
+/// A group with fewer voters tolerates no failure, so a new member becomes a voter at once.
+const MIN_VOTERS: usize = 3;
 
 /// Where a member looks for its group, and how it joins.
 #[derive(Clone, Debug)]
@@ -72,6 +83,13 @@ pub struct JoinRequest {
     pub last_log: LogId,
     /// See [`Seeds::joins_as_learner`].
     pub joins_as_learner: bool,
+    /// Whether it has started without data to become a voter, and is not one yet. The leader
+    /// promotes no other learner, because an operator may have chosen that role.
+    #[serde(default)]
+    pub seeks_vote: bool,
+    /// Whether it has run for less than [`LEARNER_TIME`].
+    #[serde(default)]
+    pub is_recent: bool,
 }
 
 /// What the leader makes of a [`JoinRequest`].
@@ -88,8 +106,14 @@ pub enum JoinDecision {
 /// The result of a member's latest attempt to join.
 #[derive(Debug)]
 pub enum JoinProgress {
-    /// The leader has confirmed the membership.
+    /// The surveys of a node without data show only this history, or else none or several.
+    Found(Option<u64>),
+    /// The leader has confirmed the membership, but may not have made this node a voter yet.
+    Added,
+    /// The leader has confirmed the membership, and this node has the role that it asks for.
     Confirmed,
+    /// This node has a copy of the directory of that member, which is running.
+    Copy(PeerId),
     /// The leader has decided on [`JoinDecision::Removed`].
     Refused,
     /// The attempt has failed, with this explanation for the operator.
@@ -102,11 +126,22 @@ impl NodeState {
         self.setup.seeds.is_some()
     }
 
-    /// Starts the time within which a member that has no leader would ask this node for its vote.
-    pub(crate) fn listen_for_existing_group(&mut self, now: MonoTime) {
+    /// Records the start of this node.
+    pub(crate) fn start_joining(&mut self, now: MonoTime) {
+        self.membership.started_at = now;
+        // The first term of a leader persists this, before any entry.
+        let is_new = self.membership.seeks_vote || !self.has_log();
+        self.membership.seeks_vote = is_new && self.has_seeds() && !self.joins_as_learner();
+    }
+
+    fn joins_as_learner(&self) -> bool {
+        self.setup.seeds.as_ref().is_some_and(|seeds| seeds.joins_as_learner)
+    }
+
+    /// Returns the time within which a member that has no leader would ask this node for its vote.
+    fn listen_time(&self) -> Duration {
         let max_delay = Duration::from_millis(self.setup.options.raft.max_election_delay_ms);
-        let campaign_interval = self.timing().election_timeout + max_delay;
-        self.membership.listens_until = now + campaign_interval + MAX_LISTEN_TIME;
+        self.timing().election_timeout + max_delay + MAX_LISTEN_TIME
     }
 
     /// Fills in the fields of `report` by which `init` and other members find the group.
@@ -115,7 +150,7 @@ impl NodeState {
         report.seeds.clone_from(&seeds.addresses);
         report.joins_as_learner = seeds.joins_as_learner;
         if !self.has_log() {
-            report.is_listening = now < self.membership.listens_until;
+            report.is_listening = now < self.membership.started_at + self.listen_time();
             report.known_member = self.member_of_existing_group(now).cloned();
         }
     }
@@ -166,18 +201,22 @@ impl NodeState {
         let has_been_member =
             self.has_log() || self.data.lost_data || self.membership.confirmed_as.is_some();
         let me = has_been_member.then(|| self.me());
-        me.or(self.leader.as_ref()).or_else(|| self.recent_candidate_with_log(now))
+        // A rejected leader comes first, because only this report makes the next survey ask it.
+        let known = self.recently_rejected_leader(now).or(me).or(self.leader.as_ref());
+        known.or_else(|| self.recent_candidate_with_log(now))
     }
 
     /// Returns the request with which this node asks the leader about its membership.
-    pub fn join_request(&self) -> JoinRequest {
+    pub fn join_request(&self, now: MonoTime) -> JoinRequest {
         JoinRequest {
             peer: self.me().clone(),
             confirmed_as: self.membership.confirmed_as.clone().or_else(|| self.recorded_address()),
             incarnation: self.data.incarnation,
             history_id: self.history_id(),
             last_log: self.log.last(),
-            joins_as_learner: self.setup.seeds.as_ref().is_some_and(|seeds| seeds.joins_as_learner),
+            joins_as_learner: self.joins_as_learner(),
+            seeks_vote: self.membership.seeks_vote,
+            is_recent: now < self.membership.started_at + LEARNER_TIME,
         }
     }
 
@@ -215,27 +254,19 @@ impl NodeState {
         let is_old_learner = |old: &PeerId| old != peer && self.conf.is_learner(old);
         let old_learner = request.confirmed_as.clone().filter(is_old_learner);
         let old_address = self.directory_owner(peer, *incarnation).or(old_learner);
-        if is_member(&self.conf, peer) {
-            let is_recorded = self.conf.incarnation(peer) == Some(*incarnation);
-            if let Some(old) = old_address.filter(|_| !is_recorded) {
-                return Err(Reason::AddressInUse(peer.clone(), old));
-            }
-            // Its directory is not yet that of a member, and would join anew at another address.
-            if !self.conf.matches_incarnation(peer, *incarnation) {
-                return Err(Reason::BeingRepaired(peer.clone()));
-            }
-            let stays = |conf: &Configuration| conf.contains(peer) || conf.is_learner(peer);
-            if leadership.change.as_ref().is_some_and(|change| !stays(&change.new_conf)) {
-                leadership.check_no_membership_change()?;
-            }
-            return Ok(JoinDecision::Member);
-        }
-
         let change = match old_address {
+            _ if is_member(&self.conf, peer) => {
+                self.check_listed_member(request, old_address)?;
+                if !(request.seeks_vote && self.conf.is_learner(peer) && self.may_vote(request)) {
+                    return Ok(JoinDecision::Member);
+                }
+                self.check_quorum_without_new_voter(now)?;
+                ConfigurationChange::promote(peer.clone())
+            }
             Some(old) if self.is_alive(&old, now) => return Err(Reason::OldAddressResponds(old)),
             Some(old) => self.replacement(old, peer.clone()),
             None if self.has_been_member(request) => return Ok(JoinDecision::Removed),
-            None if request.joins_as_learner => ConfigurationChange::add_learners([peer.clone()]),
+            None if !self.may_vote(request) => ConfigurationChange::add_learners([peer.clone()]),
             None => {
                 self.check_quorum_without_new_voter(now)?;
                 ConfigurationChange::add_peers([peer.clone()])
@@ -246,6 +277,38 @@ impl NodeState {
         }
         leadership.check_no_membership_change()?;
         Ok(JoinDecision::Change(change.only_if(self.conf.conf.clone())))
+    }
+
+    /// Fails unless the sender, whose address the configuration lists, is that member and stays it.
+    /// The configuration may list its directory at an `old_address` too.
+    fn check_listed_member(
+        &self,
+        request: &JoinRequest,
+        old_address: Option<PeerId>,
+    ) -> Result<(), Reason> {
+        let JoinRequest { peer, incarnation, .. } = request;
+        let is_recorded = self.conf.incarnation(peer) == Some(*incarnation);
+        if let Some(old) = old_address.filter(|_| !is_recorded) {
+            return Err(Reason::AddressInUse(peer.clone(), old));
+        }
+        // Its directory is not yet that of a member, and would join anew at another address.
+        if !self.conf.matches_incarnation(peer, *incarnation) {
+            return Err(Reason::BeingRepaired(peer.clone()));
+        }
+        let leadership = self.leadership.required();
+        let stays = |conf: &Configuration| conf.contains(peer) || conf.is_learner(peer);
+        if leadership.change.as_ref().is_some_and(|change| !stays(&change.new_conf)) {
+            leadership.check_no_membership_change()?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the sender, which is a new member, is due to become a voter.
+    fn may_vote(&self, request: &JoinRequest) -> bool {
+        let mut seeds = self.setup.seeds.iter().flat_map(|seeds| &seeds.addresses);
+        let is_seed = seeds.any(|seed| seed.is_same_address(request.peer.endpoint()));
+        let is_needed = self.conf.conf.peers().len() < MIN_VOTERS;
+        !request.joins_as_learner && (!request.is_recent || is_seed || is_needed)
     }
 
     /// Fails if a voter is unavailable, and the others would not be a quorum beside a new voter. A
@@ -281,22 +344,43 @@ impl NodeState {
     }
 
     /// Records the result of an attempt to join.
-    pub(crate) fn on_join_progress(&mut self, progress: JoinProgress) {
-        self.membership.join_problem = None;
+    pub(crate) fn on_join_progress(&mut self, progress: JoinProgress, step: &mut Step) {
         match progress {
+            JoinProgress::Found(history) => self.membership.found_history = history,
             JoinProgress::Failed(problem) => self.membership.join_problem = Some(problem),
-            JoinProgress::Refused => self.membership.is_join_refused = true,
-            JoinProgress::Confirmed => self.confirm_membership(),
+            JoinProgress::Copy(original) => self.stop_as_copy(original, step),
+            JoinProgress::Refused => {
+                self.membership.join_problem = None;
+                self.membership.is_join_refused = true;
+            }
+            JoinProgress::Added | JoinProgress::Confirmed => {
+                self.membership.join_problem = None;
+                if self.role.is_active() && self.membership.copy_of.take().is_some() {
+                    self.mark_membership_changed();
+                }
+                self.confirm_membership(matches!(progress, JoinProgress::Confirmed));
+            }
         }
     }
 
     /// Persists that this directory is a member at this address, so that it does not join again
-    /// after a removal.
-    pub(crate) fn confirm_membership(&mut self) {
-        if self.is_joining() && self.role.is_active() {
+    /// after a removal. With `has_final_role`, it stops seeking a vote.
+    pub(crate) fn confirm_membership(&mut self, has_final_role: bool) {
+        let stops_seeking = has_final_role && self.membership.seeks_vote;
+        if (self.is_joining() || stops_seeking) && self.role.is_active() {
             self.membership.confirmed_as = Some(self.me().clone());
+            self.membership.seeks_vote &= !has_final_role;
             self.mark_membership_changed();
         }
+    }
+
+    /// Returns why this node is still a learner, if it has joined to become a voter.
+    pub(crate) fn promotion_warning(&self) -> Option<String> {
+        let is_waiting = self.membership.seeks_vote && self.conf.is_learner(self.me());
+        is_waiting.then(|| match &self.membership.join_problem {
+            Some(problem) => format!("is still a learner: {problem}"),
+            None => "is a learner until it has run for a minute, and then a voter".to_owned(),
+        })
     }
 
     /// Returns whether this node has seeds, and has not been confirmed as a member at its address.
@@ -310,7 +394,7 @@ impl NodeState {
             return Some(REFUSED);
         }
         let has_moved = self.directory_owner(self.me(), self.data.incarnation).is_some();
-        let is_outside = has_moved || !is_member(&self.conf, self.me());
+        let is_outside = has_moved || self.copy_of().is_some() || !is_member(&self.conf, self.me());
         self.membership.join_problem.as_deref().filter(|_| is_outside)
     }
 }

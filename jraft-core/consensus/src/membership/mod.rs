@@ -19,7 +19,7 @@
 //! If the leader fails in between, the next leader finds the joint entry in its log and completes
 //! the change. If only learners change, the joint configuration is skipped.
 //!
-//! A member that has seeds asks for such a change by itself; see [`join`].
+//! A member that has seeds asks for such a change by itself; see [`join`], and `own_group.rs`.
 //!
 //! # Forced configurations
 //!
@@ -31,6 +31,7 @@
 pub(crate) mod change;
 mod forced;
 pub mod join;
+mod own_group;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::storage::{ForcedConfiguration, RaftMeta};
@@ -49,8 +50,16 @@ pub(super) struct MembershipState {
     join_problem: Option<String>,
     /// Whether the leader has refused that attempt for good, and no leader has called since.
     pub(super) is_join_refused: bool,
-    /// Until when `init` waits for a member of an existing group to contact this node.
-    listens_until: MonoTime,
+    /// When the node started.
+    started_at: MonoTime,
+    /// See [`JoinRequest::seeks_vote`](join::JoinRequest::seeks_vote).
+    pub(super) seeks_vote: bool,
+    /// The only history that the surveys of a node without data have shown.
+    found_history: Option<u64>,
+    /// The last leader that such a node has rejected, and when.
+    rejected_leader: Option<(PeerId, MonoTime)>,
+    /// See [`RaftMeta::copy_of`].
+    pub(super) copy_of: Option<PeerId>,
 }
 
 impl MembershipState {
@@ -61,7 +70,11 @@ impl MembershipState {
             confirmed_as: meta.confirmed_as.clone(),
             join_problem: None,
             is_join_refused: false,
-            listens_until: MonoTime::default(),
+            started_at: MonoTime::default(),
+            seeks_vote: meta.seeks_vote,
+            found_history: None,
+            rejected_leader: None,
+            copy_of: meta.copy_of.clone(),
         }
     }
 

@@ -1,4 +1,5 @@
-//! Log divergence: a leader's log conflicts with an entry that is committed on this node.
+//! Log divergence: a leader's log conflicts with an entry that is committed on this node, or with
+//! the entries of [another leader of the same term](super::term_ids).
 //!
 //! The leader and this node may each have committed data that the other lacks, so the operator must
 //! choose which log to keep. Until then this node does not participate in the group. The divergence
@@ -16,7 +17,7 @@ use crate::reason::Reason;
 use crate::replication::deferred::Deferred;
 
 impl NodeState {
-    /// Rejects a request that conflicts with the committed entry at `index`. The node enters the
+    /// Rejects a request that conflicts with the entry at `index`. The node enters the
     /// error state once the divergence is persisted.
     pub(crate) fn on_log_divergence(
         &mut self,
@@ -30,13 +31,13 @@ impl NodeState {
             Role::Follower,
             "only a follower compares its log with that of a leader"
         );
-        assert!(index <= self.committed(), "only a committed entry can diverge");
+        assert!(index <= self.log.last().index, "only an entry of this node can diverge");
         let divergence = LogDivergence { leader: leader.clone(), index };
         self.mark_meta_changed();
         self.data.divergence = Some(divergence.clone());
         self.defer_until_persisted(
             self.persist.writes.meta_write_id(),
-            Deferred::FailOnDivergence(divergence.clone()),
+            Deferred::Fail(Reason::CommittedConflict(divergence.clone()).status()),
             step,
         );
         step.reject(reply, Reason::CommittedConflict(divergence));

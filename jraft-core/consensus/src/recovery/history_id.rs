@@ -158,7 +158,8 @@ impl NodeState {
             let reason = Reason::HistoryIdMismatch(self.id().clone(), mismatch);
             self.no_leader.on_leader_rejected(sender, &reason.status());
         }
-        self.check_sender(sender, sender_id, step)
+        self.check_sender(sender, sender_id, step)?;
+        self.check_leader_is_expected(sender, sender_id, step.now)
     }
 
     pub(super) fn check_sender_history(&self, sender_id: HistoryId) -> Result<(), HistoryMismatch> {

@@ -80,7 +80,7 @@ impl NodeState {
         if !self.is_recorded_in(self.log.conf_at(self.committed())) {
             return;
         }
-        self.confirm_membership();
+        self.confirm_membership(/* has_final_role */ true);
         if self.data.lost_data {
             self.data.lost_data = false;
             self.mark_membership_changed();

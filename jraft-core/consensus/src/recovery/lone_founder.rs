@@ -2,20 +2,22 @@
 //!
 //! A bootstrap needs the votes of all initial voters, so it fails while any of them has data. That
 //! proves nothing to a *lone founder*, whose initial configuration has no other voter: the group
-//! may have grown since. Two rules apply to it:
+//! may have grown since. It therefore adds no voter. A group can still have grown from it, with an
+//! older release or with `start`, which behaves as SOFAJRaft does. Two rules limit that risk:
 //!
 //! 1. Without a log, it listens before it campaigns. A leader that contacts it meanwhile repairs it
 //!    like any other member.
 //! 2. If it has created a second group, and a leader or candidate of the first one counts it as a
 //!    voter, it stops leading. It keeps its data, because it may have acknowledged writes.
 //!
-//! A member with [seeds](crate::membership::join) needs neither, because it creates no group by
+//! A member with [seeds](crate::membership::join) needs no rule, because it creates no group by
 //! itself.
 
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{HistoryId, PeerId, Term};
+use jraft_spi::message::StartMethod;
+use jraft_spi::{Configuration, HistoryId, PeerId, Term};
 
 use super::history_id::HistoryMismatch;
 use crate::diagnosis::no_leader::CampaignBlocker;
@@ -42,6 +44,36 @@ impl NodeState {
     /// Returns whether the active configuration has no other voter.
     pub(crate) fn is_only_voter(&self) -> bool {
         self.conf.is_stable() && self.conf.conf.peers() == std::slice::from_ref(self.me())
+    }
+
+    /// Fails if this node is a lone founder, and `new_conf` would give its group another voter.
+    ///
+    /// A group that has grown already gains nothing from this, and may need to replace a voter.
+    pub(crate) fn check_founder_may_grow(&self, new_conf: &Configuration) -> Result<(), Reason> {
+        let adds_voter = new_conf.peers().iter().any(|voter| voter != self.me());
+        if adds_voter && self.is_only_voter() && self.must_stay_alone() {
+            return Err(Reason::LoneFounder(self.me().clone()));
+        }
+        Ok(())
+    }
+
+    /// Returns a warning if this node is a lone founder whose group has grown.
+    pub(crate) fn grown_founder_warning(&self) -> Option<String> {
+        const WARNING: &str = "has an initial configuration of only itself, and would create a \
+                               second group after the loss of its disk: restart it with seeds";
+        (self.must_stay_alone() && !self.is_only_voter()).then(|| WARNING.to_owned())
+    }
+
+    /// Returns whether this node is a lone founder with a data directory, and may add no voter.
+    fn must_stay_alone(&self) -> bool {
+        self.membership.initial_conf.peers() == std::slice::from_ref(self.me())
+            && self.bootstraps_by_itself()
+            && self.setup.start_method != StartMethod::Start
+    }
+
+    /// A group without data directories does not outlive its processes.
+    fn bootstraps_by_itself(&self) -> bool {
+        !self.setup.is_bootstrap_requested && self.data.incarnation != 0
     }
 
     /// Starts to listen if this node is a lone founder without a log, and returns for how long.
@@ -90,13 +122,11 @@ impl NodeState {
         }
     }
 
-    /// A group without data directories does not outlive its processes, and a forced configuration
-    /// is the decision of an operator.
+    /// A forced configuration is the decision of an operator.
     fn may_create_group_again(&self) -> bool {
         !self.has_log()
             && self.is_only_voter()
-            && !self.setup.is_bootstrap_requested
-            && self.data.incarnation != 0
+            && self.bootstraps_by_itself()
             && !self.has_forced_conf()
     }
 

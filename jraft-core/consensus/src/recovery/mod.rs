@@ -17,6 +17,7 @@
 //! | `history_id.rs` | distinguishing groups with the same name | `histories.rs`, `forced_configuration.rs` |
 //! | `lone_founder.rs` | a first member that could found its group again | `lone_founder.rs` |
 //! | `divergence.rs` | a leader whose log conflicts with a committed entry | `follower.rs` |
+//! | `term_ids.rs` | two leaders of one term | `term_ids.rs` |
 //! | `lost_database.rs` | a node that has lost its database | |
 //! | `corrupt_database.rs` | a node whose database has a bad page | `corrupt_database.rs` |
 //! | `diverged_state.rs` | a node whose state differs from the group's | `diverged_state.rs` |
@@ -35,8 +36,10 @@ pub(crate) mod lost_database;
 pub mod own_entries;
 pub(crate) mod readmission;
 pub(crate) mod repair;
+mod term_ids;
 
 use jraft_spi::HistoryId;
+use jraft_spi::message::TermIds;
 use jraft_spi::storage::{LogDivergence, RaftMeta};
 
 use self::diverged_state::DivergedState;
@@ -65,6 +68,9 @@ pub(super) struct DataState {
     /// The history ID of the last leader, which may be this node. Unknown after a restart and after
     /// a configuration is forced.
     pub(super) leader_history_id: HistoryId,
+    /// See [`RaftMeta::restored_as`].
+    pub(super) restored_as: HistoryId,
+    pub(super) term_ids: TermIds,
     /// The number of requests rejected because of their history ID.
     pub(super) history_id_mismatches: u64,
     /// Set if a leader sent an entry that conflicts with one that this node has committed. The node
@@ -104,6 +110,8 @@ impl DataState {
             incarnation_write_id: WriteId::default(),
             history_id: meta.history_id,
             leader_history_id: HistoryId::UNKNOWN,
+            restored_as: meta.restored_as,
+            term_ids: meta.term_ids.clone(),
             history_id_mismatches: 0,
             divergence: meta.divergence.clone(),
             lost_database: lost_database.map(LostDatabase::AtStartup),

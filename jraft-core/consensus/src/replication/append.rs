@@ -82,6 +82,10 @@ impl NodeState {
             self.reject_append(request, reply, /* last_log_index */ None, step);
             return;
         }
+        if let Err(index) = self.adopt_term_ids(&request.term_ids) {
+            self.on_log_divergence(&request.server, index, reply, step);
+            return;
+        }
         self.on_leader_contact(request.history_id, arrived_at, step.now);
 
         self.record_announcements(request, step.now);

@@ -10,8 +10,7 @@ use std::collections::VecDeque;
 
 use jraft_spi::message::{AppendEntriesResponse, ApplyProgress, MemberReport};
 use jraft_spi::sim::threshold;
-use jraft_spi::storage::LogDivergence;
-use jraft_spi::{LogId, LogIndex, PeerId, Term};
+use jraft_spi::{LogId, LogIndex, PeerId, Status, Term};
 
 use crate::diagnosis::trace::ElectionEvent;
 use crate::effect::{Effect, ReplyTo, SnapshotWork, Step};
@@ -41,9 +40,8 @@ pub(crate) enum Deferred {
     ClearInstallMarker(JobId),
     /// Acknowledges InstallSnapshot.
     AcknowledgeInstall { term: Term, reply: ReplyTo },
-    /// Stops the node because a leader's log conflicts with an entry that this node has committed.
-    /// The node first persists a record of the conflict.
-    FailOnDivergence(LogDivergence),
+    /// Stops the node, which has persisted the reason so that a restart does not forget it.
+    Fail(Status),
 }
 
 /// A successful AppendEntries response.
@@ -228,9 +226,7 @@ impl NodeState {
             Deferred::Vote { term, candidate, reply } => {
                 self.respond_to_persisted_vote(term, &candidate, reply, step);
             }
-            Deferred::FailOnDivergence(divergence) => {
-                self.on_error(&Reason::CommittedConflict(divergence).status(), step)
-            }
+            Deferred::Fail(error) => self.on_error(&error, step),
             Deferred::AcknowledgeAppend(ack) => self.send_deferred_append_response(ack, step),
             Deferred::RequestVotes { term, last_log } => self.request_votes(term, last_log, step),
             Deferred::PublishSnapshot { job_id, is_from_leader } => {
@@ -282,9 +278,7 @@ fn cancel_deferred(deferred: Deferred, reason: Reason, step: &mut Step) {
         // These have no request to reject. The install marker is an on-disk record of an unfinished
         // snapshot install. Leaving it is harmless: the next startup finds that the log continues
         // from the snapshot without a gap, and keeps the log.
-        Deferred::ClearInstallMarker(_)
-        | Deferred::RequestVotes { .. }
-        | Deferred::FailOnDivergence(_) => {}
+        Deferred::ClearInstallMarker(_) | Deferred::RequestVotes { .. } | Deferred::Fail(_) => {}
     }
 }
 

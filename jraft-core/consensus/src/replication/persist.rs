@@ -60,6 +60,10 @@ impl NodeState {
         meta.history_id = self.data.history_id;
         meta.forced_conf = self.membership.forced_conf.clone();
         meta.confirmed_as = self.membership.confirmed_as.clone();
+        meta.copy_of = self.membership.copy_of.clone();
+        meta.seeks_vote = self.membership.seeks_vote;
+        meta.restored_as = self.data.restored_as;
+        meta.term_ids = self.data.term_ids.clone();
         meta.incarnation = if is_directory_id { 0 } else { self.data.incarnation };
         meta.lost_data = self.data.lost_data;
         // Once the log is reset, it starts after the snapshot, so a lost snapshot leaves a gap.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, LeaseRequest, RaftRequest, SupportedVersions,
+    TermIds,
 };
 use jraft_spi::storage::ReadLimit;
 use jraft_spi::{HistoryId, LogId, LogIndex, ReadOnlyOption, Term};
@@ -31,6 +32,8 @@ pub(crate) struct Sender {
     pub(crate) lease: Option<LeaseRequest>,
     /// The history ID in this leader's log.
     pub(crate) history_id: HistoryId,
+    /// The IDs of this term and of the latest ones before it.
+    pub(crate) term_ids: TermIds,
     /// The protocol and application versions that all members support. Heartbeats announce them to
     /// the followers.
     pub(crate) versions: SupportedVersions,
@@ -69,6 +72,7 @@ impl Sender {
             term,
             lease,
             history_id: HistoryId::UNKNOWN,
+            term_ids: TermIds::default(),
             versions: SupportedVersions::MIN,
             group_clock: None,
             state_diverged_at: LogIndex::ZERO,
@@ -180,6 +184,8 @@ impl Sender {
         let is_heartbeat = kind == AppendKind::Heartbeat;
         let is_peer_unhealthy =
             is_heartbeat && replicator.problem(&self.setup.timing, step.now).is_some();
+        // A heartbeat may overtake the probe, and lets the peer serve reads.
+        let needs_term_ids = kind == AppendKind::Probe || (is_heartbeat && prev == LogId::NONE);
         let request = RaftRequest::AppendEntries(AppendEntriesRequest {
             group: self.setup.id.group.clone(),
             server: self.setup.me().clone(),
@@ -195,6 +201,7 @@ impl Sender {
             commit_latency_ms: if is_heartbeat { replicator.commit_latency_ms } else { 0 },
             lease: self.lease,
             history_id: self.history_id,
+            term_ids: if needs_term_ids { self.term_ids.clone() } else { TermIds::default() },
             versions: if is_heartbeat { self.versions } else { SupportedVersions::MIN },
             start_method: self.setup.start_method,
             group_time_us: self.group_time_us(kind, step.now),

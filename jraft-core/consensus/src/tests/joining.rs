@@ -17,15 +17,23 @@ impl Group {
         let mut group = Self::new(5);
         for i in 0..5 {
             group.members[i].directory_id = i as u64 + 1;
-            group.members[i].seeds = Some(Seeds { addresses: Vec::new(), joins_as_learner: false });
+            let addresses = (0..5).map(|seed| peer(seed).endpoint().clone()).collect();
+            group.members[i].seeds = Some(Seeds { addresses, joins_as_learner: false });
             group.restart(i);
         }
         group
     }
 
     /// Creates a group of the first `size` nodes, which node 0 leads.
-    fn created(size: usize) -> Self {
+    pub(super) fn created(size: usize) -> Self {
+        Self::created_with_seeds(size, /* seeds */ 5)
+    }
+
+    /// Like [`Self::created`], but only the first nodes are the seeds of node 0.
+    fn created_with_seeds(size: usize, seeds: usize) -> Self {
         let mut group = Self::waiting();
+        group.members[0].seeds.as_mut().unwrap().addresses.truncate(seeds);
+        group.restart(0);
         let members: Vec<usize> = (0..size).collect();
         for i in 0..size {
             group.init(i, &members).unwrap();
@@ -37,26 +45,38 @@ impl Group {
         group
     }
 
-    fn init(&mut self, i: usize, members: &[usize]) -> Result<(), Reason> {
+    pub(super) fn init(&mut self, i: usize, members: &[usize]) -> Result<(), Reason> {
         let incarnation = self.members[i].directory_id;
         self.act(i, |state, step| state.on_init(conf(members), incarnation, step))
     }
 
     /// Returns what node 0 decides about node `i`.
     fn decision(&self, i: usize) -> Result<JoinDecision, Reason> {
-        self.state(0).decide_join(&self.state(i).join_request(), self.now)
+        self.state(0).decide_join(&self.state(i).join_request(self.now), self.now)
+    }
+
+    pub(super) fn report_join(&mut self, i: usize, progress: JoinProgress) {
+        self.act(i, |state, step| state.on_join_progress(progress, step));
+    }
+
+    /// Lets the survey of node `i` find the group of node 0.
+    pub(super) fn find_group(&mut self, i: usize) {
+        self.report_join(i, JoinProgress::Found(Some(self.state(0).history_id().current)));
     }
 
     /// Makes the change that node 0 decides on for node `i`, and responds to that node.
     fn join(&mut self, i: usize) {
+        self.find_group(i);
         if let JoinDecision::Change(change) = self.decision(i).unwrap() {
             self.complete_change(0, &change);
         }
         assert_eq!(self.decision(i).unwrap(), JoinDecision::Member);
-        self.act(i, |state, _| state.on_join_progress(JoinProgress::Confirmed));
+        let is_voter = self.state(0).conf().contains(&peer(i));
+        let has_role = is_voter || !self.state(i).join_request(self.now).seeks_vote;
+        self.report_join(i, if has_role { JoinProgress::Confirmed } else { JoinProgress::Added });
     }
 
-    fn start_with_copy(&mut self, i: usize, original: usize) {
+    pub(super) fn start_with_copy(&mut self, i: usize, original: usize) {
         self.replace_directory(i, self.members[original].directory());
         self.start(i);
     }
@@ -118,6 +138,7 @@ fn init_is_refused_by_node_that_knows_of_group_or_of_other_init() {
 fn empty_node_is_added_unless_it_is_listed() {
     let mut group = Group::created(3);
     group.wipe(1);
+    group.find_group(1);
     assert!(matches!(group.decision(1), Err(Reason::BeingRepaired(_))));
     group.run_heartbeat_rounds(0, /* count */ 5, /* interval_ms */ 400);
     assert_eq!(group.decision(1).unwrap(), JoinDecision::Member);
@@ -157,6 +178,8 @@ fn new_voter_with_full_disk_delays_no_repair_and_is_given_up() {
         }
     };
     group.wipe(1);
+    group.find_group(1);
+    group.find_group(3);
     let mut response = group.change(0, &ConfigurationChange::add_peers([peer(3)]));
     run_for_seconds(&mut group, 3);
     assert!(!group.state(1).has_lost_data());
@@ -171,7 +194,7 @@ fn member_that_was_removed_before_it_had_seeds_knows_its_address() {
     let mut group = Group::with_directory_ids_and_leader(3);
     group.run_heartbeat_rounds(0, /* count */ 3, /* interval_ms */ 400);
     group.complete_change(0, &ConfigurationChange::remove_peers([peer(2)]));
-    assert_eq!(group.state(2).join_request().confirmed_as, Some(peer(2)));
+    assert_eq!(group.state(2).join_request(group.now).confirmed_as, Some(peer(2)));
 }
 
 #[test]
@@ -210,7 +233,7 @@ fn removed_member_stays_outside_until_it_is_emptied() {
     let mut group = Group::created(3);
     group.complete_change(0, &ConfigurationChange::remove_peers([peer(2)]));
     // The voter has learned from its log that it was a member. Otherwise the leader's log shows it.
-    let mut request = group.state(2).join_request();
+    let mut request = group.state(2).join_request(group.now);
     assert_eq!(request.confirmed_as.take(), Some(peer(2)));
     assert_eq!(group.state(0).decide_join(&request, group.now).unwrap(), JoinDecision::Removed);
 
@@ -255,4 +278,66 @@ fn leader_without_seeds_adds_no_member() {
     group.restart(0);
     group.run_heartbeat_round(0);
     assert!(matches!(group.decision(1), Err(Reason::LeaderWithoutSeeds(_))));
+}
+
+/// Lets the leader send heartbeats for `seconds`.
+fn run_for(group: &mut Group, seconds: usize) {
+    group.run_heartbeat_rounds(0, /* count */ 2 * seconds, /* interval_ms */ 500);
+}
+
+#[test]
+fn new_member_is_learner_until_it_has_run_for_a_minute() {
+    let mut group = Group::created_with_seeds(3, /* seeds */ 3);
+    group.join(3);
+    assert_eq!(group.members_of_leader(), "a:1,b:1,c:1,d:1/learner");
+    assert!(group.state(3).promotion_warning().unwrap().contains("for a minute"));
+    run_for(&mut group, 40);
+    group.restart(3);
+    run_for(&mut group, 59);
+    assert_eq!(group.decision(3).unwrap(), JoinDecision::Member);
+
+    run_for(&mut group, 1);
+    group.join(3);
+    assert_eq!(group.members_of_leader(), "a:1,b:1,c:1,d:1");
+    assert_eq!(group.state(3).promotion_warning(), None);
+}
+
+#[test]
+fn new_learner_is_promoted_once_the_lost_voter_is_removed() {
+    let mut group = Group::created_with_seeds(3, /* seeds */ 3);
+    group.crash(2);
+    group.join(3);
+    run_for(&mut group, 60);
+    assert!(matches!(group.decision(3), Err(Reason::VoterUnavailable(_))));
+    group.report_join(3, JoinProgress::Failed("c:1 is down".to_owned()));
+    assert_eq!(group.state(3).promotion_warning().unwrap(), "is still a learner: c:1 is down");
+
+    group.restart(3);
+    group.complete_change(0, &ConfigurationChange::remove_peers([peer(2)]));
+    group.join(3);
+    assert_eq!(group.members_of_leader(), "a:1,b:1,d:1");
+}
+
+#[test]
+fn new_learner_that_is_removed_or_moved_does_not_join_anew() {
+    let mut group = Group::created_with_seeds(3, /* seeds */ 3);
+    group.join(3);
+    group.move_directory(3, 4);
+    group.join(4);
+    assert_eq!(group.members_of_leader(), "a:1,b:1,c:1,e:1/learner");
+    assert!(group.state(4).join_request(group.now).seeks_vote);
+
+    group.complete_change(0, &ConfigurationChange::remove_learners([peer(4)]));
+    assert_eq!(group.decision(4).unwrap(), JoinDecision::Removed);
+}
+
+#[test]
+fn voter_that_operator_has_made_a_learner_stays_one() {
+    let mut group = Group::created(4);
+    group.complete_change(0, &ConfigurationChange::remove_peers([peer(3)]));
+    group.complete_change(0, &ConfigurationChange::add_learners([peer(3)]));
+    group.restart(3);
+    run_for(&mut group, 61);
+    assert_eq!(group.decision(3).unwrap(), JoinDecision::Member);
+    assert_eq!(group.state(3).promotion_warning(), None);
 }

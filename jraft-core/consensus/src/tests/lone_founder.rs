@@ -2,10 +2,10 @@
 //!
 //! Node 0 creates a group alone, and grows it to three. Node 1 then leads, and node 0 is wiped.
 
-use jraft_spi::message::{AppendKind, RaftRequest};
+use jraft_spi::message::{AppendKind, RaftRequest, StartMethod};
 use jraft_spi::{ConfigurationChange, HistoryId};
 
-use super::membership::conf;
+use super::membership::{conf, rejection_status};
 use super::messages::{append, vote_request};
 use super::support::{Group, at, peer};
 use crate::node_status::Role;
@@ -99,4 +99,40 @@ fn second_group_stops_when_candidate_of_first_asks_for_vote() {
     request.history_id = HistoryId::new(1);
     group.request(0, RaftRequest::RequestVote(request));
     assert_eq!(group.time_out_founder(9000), Role::Follower);
+}
+
+#[test]
+fn founder_of_app_adds_learners_but_no_voter() {
+    let mut group = Group::with_lone_founder();
+    group.start_method = StartMethod::App;
+    (0..3).for_each(|i| group.restart(i));
+    group.time_out_founder(1500);
+    group.complete_change(0, &ConfigurationChange::add_learners([peer(1)]));
+    assert_eq!(group.state(0).grown_founder_warning(), None);
+    for change in [
+        ConfigurationChange::add_peers([peer(2)]),
+        ConfigurationChange::promote(peer(1)),
+        ConfigurationChange::replace(peer(0), peer(2)),
+    ] {
+        let error = rejection_status(group.change(0, &change));
+        assert!(error.message().contains("restart it with `seeds`"), "{error}");
+    }
+}
+
+#[test]
+fn founder_that_has_grown_serves_and_warns() {
+    let mut group = Group::with_lone_founder();
+    group.start_method = StartMethod::App;
+    (0..3).for_each(|i| group.restart(i));
+    group.time_out_founder(1500);
+    group.conf = conf(&[]);
+    group.restart(0);
+    group.complete_change(0, &ConfigurationChange::add_peers([peer(1)]));
+    assert_eq!(group.state(0).grown_founder_warning(), None);
+
+    group.conf = conf(&[0]);
+    group.restart(0);
+    group.elect(0);
+    assert!(group.state(0).grown_founder_warning().unwrap().contains("second group"));
+    group.complete_change(0, &ConfigurationChange::add_peers([peer(2)]));
 }

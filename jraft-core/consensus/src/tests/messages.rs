@@ -50,6 +50,7 @@ pub(super) fn append(
         entries: EntryBatch::new(entries.to_vec()),
         is_peer_unhealthy: false,
         is_voter_of_other_history: false,
+        term_ids: Default::default(),
         offers_repair: false,
         commit_latency_ms: 0,
         lease: None,

@@ -321,6 +321,7 @@ pub(super) fn append(leader: usize, term: u64, prev: (u64, u64), terms: &[u64]) 
         entries: EntryBatch::new(entries(prev.0, terms)),
         is_peer_unhealthy: false,
         is_voter_of_other_history: false,
+        term_ids: Default::default(),
         offers_repair: false,
         commit_latency_ms: 0,
         lease: None,

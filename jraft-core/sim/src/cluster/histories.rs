@@ -9,6 +9,7 @@
 //! and the terms in the logs of followers.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -176,6 +177,10 @@ impl RaftClientService for Observed<dyn RaftClientService> {
 
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         self.inner.probe_port_closed(to)
+    }
+
+    fn addresses(&self, name: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
+        self.inner.addresses(name)
     }
 
     fn stats(&self) -> Vec<PeerStats> {

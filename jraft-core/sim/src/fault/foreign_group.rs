@@ -94,6 +94,7 @@ fn foreign_requests(group: &GroupId, receiver: &PeerId) -> Vec<RaftRequest> {
             lease: None,
             is_peer_unhealthy: false,
             is_voter_of_other_history: false,
+            term_ids: Default::default(),
             offers_repair: false,
             commit_latency_ms: 0,
             versions: Default::default(),

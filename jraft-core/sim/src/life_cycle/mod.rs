@@ -1,17 +1,22 @@
 //! Simulates the life of a group whose members all run one command, with seeds.
 //!
-//! A plan has fixed addresses, whereas here directories move between hosts. An `operator` creates
-//! the group, and then wipes, moves, copies, replaces and removes members, several at a time.
-//! Single hosts crash or are cut off meanwhile, and every member proposes numbers throughout.
+//! A plan has fixed addresses, whereas here directories move between hosts. After the `creation` of
+//! the group, an `operator` wipes, moves, copies, replaces and removes members, several at a time,
+//! and makes `mistakes` in between. Single hosts crash or are cut off meanwhile, and every member
+//! proposes numbers throughout. A staging group with the same name shares the network.
 //! `world` has the hosts, and `checks` the invariants.
 
 mod checks;
+mod creation;
+mod mistakes;
 mod operator;
 mod world;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use self::creation::Creation;
+use self::mistakes::Mistake;
 use self::operator::{Action, Operator};
 
 /// What some runs have covered.
@@ -19,13 +24,18 @@ use self::operator::{Action, Operator};
 struct Totals {
     simulated: Duration,
     acknowledged_writes: usize,
+    creations: BTreeMap<Creation, usize>,
     actions: BTreeMap<Action, usize>,
+    mistakes: BTreeMap<Mistake, usize>,
     forced_configurations: usize,
 }
 
 impl Totals {
     fn is_complete(&self) -> bool {
-        self.actions.len() == Action::ALL.len() && self.forced_configurations > 0
+        self.creations.len() == Creation::ALL.len()
+            && self.actions.len() == Action::ALL.len()
+            && self.mistakes.len() == Mistake::ALL.len()
+            && self.forced_configurations > 0
     }
 }
 

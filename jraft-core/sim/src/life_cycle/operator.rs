@@ -1,21 +1,23 @@
-//! Creates the group, changes its members in episodes, and follows the advice of their status.
+//! Changes the members of production in episodes, and follows the advice of their status.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::future::join;
 use jraft_core::admin::CliService;
 use jraft_core::status::NodeReport;
 use jraft_core::{Configuration, GroupId, PeerId, RaftError};
 
 use super::Totals;
-use super::world::{Check, GROUP, HOSTS, SEEDS, World, peer};
+use super::checks::Deployment;
+use super::world::{Check, Command, GROUP, HOSTS, SEEDS, World, list, peer};
 
 const EPISODES: usize = 6;
 const MIN_VOTERS: usize = 3;
 const MAX_MEMBERS: usize = 6;
 /// The seconds within which the group must have the expected members, once the faults have ended.
 const PROGRESS_LIMIT: u64 = 60;
+/// The seconds for which a new member may stay a learner.
+const LEARNER_TIME: u64 = 60;
 
 /// What happens to one member in an episode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,9 +52,9 @@ impl Action {
 
 /// What the actions of one episode have done so far.
 #[derive(Default)]
-struct Episode {
+pub(super) struct Episode {
     /// The hosts that no further action may use.
-    touched: BTreeSet<usize>,
+    pub(super) touched: BTreeSet<usize>,
     /// The hosts that a voter has left with its disk, and to which another can move.
     vacated: Vec<usize>,
     /// Each original, with its copy. Either may be the member in the end.
@@ -60,22 +62,24 @@ struct Episode {
     /// The hosts that are still listed, although their data will not return.
     lost: Vec<usize>,
     has_lost_disk: bool,
-    has_moved_voter: bool,
+    pub(super) has_moved_voter: bool,
 }
 
 pub(super) struct Operator {
     pub(super) world: World,
     /// The hosts of which the group should consist.
-    members: BTreeSet<usize>,
+    pub(super) members: BTreeSet<usize>,
+    /// The seeds of production.
+    pub(super) seeds: String,
 }
 
 impl Operator {
     pub(super) fn new(seed: u64) -> Self {
-        Self { world: World::new(seed), members: BTreeSet::new() }
+        Self { world: World::new(seed), members: BTreeSet::new(), seeds: list(0..SEEDS) }
     }
 
     pub(super) fn run(&mut self, totals: &mut Totals) -> Check {
-        self.create()?;
+        self.create(totals)?;
         for _ in 0..EPISODES {
             let mut episode = Episode::default();
             self.world.has_faults = self.world.rng.chance(800);
@@ -91,38 +95,17 @@ impl Operator {
             self.world.sleep(10_000)?;
             self.world.has_faults = false;
             self.recover(&episode, totals)?;
+            self.maybe_make_mistake(totals)?;
         }
         totals.simulated += self.world.site.now();
-        totals.acknowledged_writes += self.world.checks.writes.lock().acknowledged.len();
+        let writes = self.world.checks.writes(Deployment::Production);
+        totals.acknowledged_writes += writes.lock().acknowledged.len();
         Ok(())
     }
 
-    /// Starts three or five members in any order, while two operators repeat `init`.
-    fn create(&mut self) -> Check {
-        let mut waiting: Vec<usize> = (0..self.world.rng.choose(&[3, 5])).collect();
-        self.members = waiting.iter().copied().collect();
-        self.world.has_faults = true;
-        while !waiting.is_empty() {
-            let host = waiting.swap_remove(self.world.rng.index(waiting.len()));
-            self.world.note(format_args!("start m{host}"));
-            self.world.start(host);
-            self.world.sleep(1000)?;
-        }
-        if self.group_exists() {
-            return Err("explicit_creation: a group exists before `init`".to_owned());
-        }
-        // The first attempt may fail because of the faults.
-        for _ in 0..2 {
-            self.world.note("init");
-            self.world.block_on(join(self.init(0), self.init(1)))?;
-            self.world.has_faults = false;
-        }
-        self.wait_for_members(&Episode::default())
-    }
-
-    fn init(&self, host: usize) -> impl Future<Output = bool> + use<> {
-        let cli = self.cli();
-        async move { cli.init(&group(), &conf_of([host])).await.is_ok() }
+    /// Returns the command of a voter of production.
+    pub(super) fn command(&self) -> Command {
+        Command::new(Deployment::Production, &self.seeds)
     }
 
     /// Applies `action` to a member that the episode has not touched. Returns whether it could.
@@ -160,12 +143,13 @@ impl Operator {
             }
             Action::Add if may_grow => {
                 episode.touched.extend(seed);
-                self.world.hosts[spare].is_learner = self.world.rng.chance(300);
-                self.world.start(spare);
+                let is_learner = self.world.rng.chance(300);
+                self.world.start_with(spare, Command { is_learner, ..self.command() });
                 self.members.insert(spare);
             }
             Action::InitAgain if member < SEEDS => {
-                if self.world.block_on(self.init(member))? {
+                let count = Some(self.members.len());
+                if self.world.block_on(self.init(&peer(member).to_string(), count))?.is_ok() {
                     return Err("explicit_creation: a second `init` has succeeded".to_owned());
                 }
             }
@@ -177,9 +161,9 @@ impl Operator {
     }
 
     /// Moves `member` to `spare`, or to an address that another member has just left.
-    fn move_member(&mut self, member: usize, spare: usize, episode: &mut Episode) {
+    pub(super) fn move_member(&mut self, member: usize, spare: usize, episode: &mut Episode) {
         // The leader knows a learner only by its address, so that must not be shared even briefly.
-        let is_voter = !self.world.hosts[member].is_learner;
+        let is_voter = !self.world.hosts[member].command.is_learner;
         let reuses_address = self.world.rng.chance(500) && is_voter;
         let target = episode.vacated.pop_if(|_| reuses_address).unwrap_or(spare);
         self.world.note(format_args!("Move m{member} to m{target}"));
@@ -218,13 +202,14 @@ impl Operator {
     }
 
     /// Removes `host` from the group, and returns the report of a leader that has committed that.
-    fn remove(&mut self, host: usize) -> Check<NodeReport> {
+    pub(super) fn remove(&mut self, host: usize) -> Check<NodeReport> {
         self.world.note(format_args!("remove m{host}"));
         let deadline = self.world.site.now() + Duration::from_secs(PROGRESS_LIMIT);
         while self.world.site.now() < deadline {
             let cli = self.cli();
             let conf = conf_of(0..HOSTS);
-            let is_learner = self.world.hosts[host].is_learner;
+            let leader = leader_of(&self.world);
+            let is_learner = leader.is_some_and(|node| node.status.conf.is_learner(&peer(host)));
             drop(self.world.block_on(async move {
                 if is_learner {
                     return cli.remove_learners(&group(), &conf, &[peer(host)]).await;
@@ -245,7 +230,7 @@ impl Operator {
     }
 
     /// Does what the documentation asks of an operator, and waits until the group is healthy.
-    fn recover(&mut self, episode: &Episode, totals: &mut Totals) -> Check {
+    pub(super) fn recover(&mut self, episode: &Episode, totals: &mut Totals) -> Check {
         // A leader that has lost its quorum needs a moment to step down.
         self.world.run_for(Duration::from_secs(5))?;
         if self.world.within(/* seconds */ 20, |world| leader_of(world).ok_or(()))?.is_err() {
@@ -297,9 +282,9 @@ impl Operator {
     }
 
     /// Waits until the leader lists exactly the expected members, and all of them are ready.
-    fn wait_for_members(&mut self, episode: &Episode) -> Check {
+    pub(super) fn wait_for_members(&mut self, episode: &Episode) -> Check {
         let expected = self.members.clone();
-        let result = self.world.within(PROGRESS_LIMIT, |world| {
+        let result = self.world.within(PROGRESS_LIMIT + LEARNER_TIME, |world| {
             let leader = leader_of(world).ok_or("there is no leader")?;
             let members = with_surviving_copies(&expected, episode, &leader);
             check_members(world, &members, &leader).map(|()| members)
@@ -322,9 +307,8 @@ impl Operator {
     }
 
     /// Starts `host` with the command of `other`.
-    fn start_like(&mut self, host: usize, other: usize) {
-        self.world.hosts[host].is_learner = self.world.hosts[other].is_learner;
-        self.world.start(host);
+    pub(super) fn start_like(&mut self, host: usize, other: usize) {
+        self.world.start_with(host, self.world.hosts[other].command.clone());
     }
 
     fn untouched_member(&mut self, episode: &Episode) -> Option<usize> {
@@ -333,24 +317,22 @@ impl Operator {
     }
 
     /// Returns a host that runs nothing and has an empty disk, preferably a seed.
-    fn spare(&mut self, episode: &Episode) -> Option<usize> {
+    pub(super) fn spare(&mut self, episode: &Episode) -> Option<usize> {
         let is_free =
             |host: &usize| !self.members.contains(host) && !episode.touched.contains(host);
         let hosts: Vec<usize> = (0..HOSTS).filter(is_free).take(3).collect();
         (!hosts.is_empty()).then(|| self.world.rng.choose(&hosts))
     }
 
-    fn voters(&self) -> Vec<usize> {
-        self.members.iter().copied().filter(|host| !self.world.hosts[*host].is_learner).collect()
+    pub(super) fn voters(&self) -> Vec<usize> {
+        self.members
+            .iter()
+            .copied()
+            .filter(|host| !self.world.hosts[*host].command.is_learner)
+            .collect()
     }
 
-    fn group_exists(&self) -> bool {
-        (0..HOSTS)
-            .filter_map(|host| self.world.report(host))
-            .any(|node| node.status.last_log.index.0 > 0)
-    }
-
-    fn cli(&self) -> CliService {
+    pub(super) fn cli(&self) -> CliService {
         CliService::new(&self.world.operator).change_timeout(Duration::from_secs(10))
     }
 }
@@ -373,7 +355,7 @@ fn with_surviving_copies(
 
 fn check_members(world: &World, members: &BTreeSet<usize>, leader: &NodeReport) -> Check {
     let (learners, voters): (Vec<usize>, Vec<usize>) =
-        members.iter().partition(|host| world.hosts[**host].is_learner);
+        members.iter().partition(|host| world.hosts[**host].command.is_learner);
     let peers = |hosts: Vec<usize>| hosts.into_iter().map(peer).collect();
     let expected = Configuration::new(peers(voters), peers(learners));
     let status = &leader.status;
@@ -388,15 +370,15 @@ fn check_members(world: &World, members: &BTreeSet<usize>, leader: &NodeReport) 
 }
 
 /// Returns the report of the leader with the highest term.
-fn leader_of(world: &World) -> Option<NodeReport> {
+pub(super) fn leader_of(world: &World) -> Option<NodeReport> {
     let nodes = (0..HOSTS).filter_map(|host| world.report(host));
     nodes.filter(|node| node.status.is_leader()).max_by_key(|node| node.status.term)
 }
 
-fn conf_of(hosts: impl IntoIterator<Item = usize>) -> Configuration {
+pub(super) fn conf_of(hosts: impl IntoIterator<Item = usize>) -> Configuration {
     Configuration::new(hosts.into_iter().map(peer).collect::<Vec<PeerId>>(), Vec::new())
 }
 
-fn group() -> GroupId {
+pub(super) fn group() -> GroupId {
     GROUP.parse().expect("the name is valid")
 }

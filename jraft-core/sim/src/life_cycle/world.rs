@@ -1,26 +1,31 @@
 //! The hosts of one run, the program that they run, and their faults.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::env::Env;
 use jraft_core::status::NodeReport;
-use jraft_core::{App, AppHandle, PeerId, RaftGroupService, Runtime, Status};
+use jraft_core::{App, AppHandle, PeerId, RaftGroupBuilder, RaftGroupService, Runtime, Status};
 use jraft_spi::rpc::RaftRpcFactory;
 use jraft_storage::sim_disk::SimDisk;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::checks::{Checks, Writes};
+use super::checks::{Checks, Deployment, Writes};
 use crate::cluster::histories::Histories;
 use crate::process::{Site, Wrappers, address, options_with_short_log};
 use crate::rng::SimRng;
 
-/// The number of addresses for members. It is also the index of the operator's host.
+/// The number of addresses for the members of production.
 pub(super) const HOSTS: usize = 12;
-/// The first hosts are the seeds of every member, for the whole run.
+/// The first hosts are the seeds of production, unless it has a name.
 pub(super) const SEEDS: usize = 3;
+pub(super) const STAGING: Range<usize> = HOSTS..HOSTS + 3;
+const OPERATOR: usize = STAGING.end;
+/// The DNS name of the running hosts of production. Its records lag by some seconds.
+pub(super) const NAME: &str = "production:1";
 pub(super) const GROUP: &str = "numbers";
 const TICK: Duration = Duration::from_millis(100);
 
@@ -47,11 +52,48 @@ struct Process {
     exit: Option<Status>,
 }
 
+/// Where a process gets its first members.
+#[derive(Clone, Debug)]
+pub(super) enum Start {
+    Seeds(String),
+    /// An initial configuration of only this process.
+    Alone,
+    /// It waits to be added.
+    Passive,
+}
+
+/// The command line of a process, apart from its address.
+#[derive(Clone, Debug)]
+pub(super) struct Command {
+    pub(super) deployment: Deployment,
+    pub(super) start: Start,
+    pub(super) is_learner: bool,
+}
+
+impl Command {
+    /// Returns the command of a voter with `seeds`.
+    pub(super) fn new(deployment: Deployment, seeds: &str) -> Self {
+        Self { deployment, start: Start::Seeds(seeds.to_owned()), is_learner: false }
+    }
+
+    fn builder(&self, host: usize) -> RaftGroupBuilder {
+        let builder = RaftGroupService::builder(GROUP, peer(host));
+        let builder = if self.is_learner { builder.join_as_learner() } else { builder };
+        match &self.start {
+            Start::Seeds(seeds) => builder.seeds(seeds.as_str()),
+            Start::Alone => builder.initial_conf(peer(host).to_string()),
+            Start::Passive => builder,
+        }
+    }
+}
+
 pub(super) struct Host {
     pub(super) disk: SimDisk,
-    pub(super) is_learner: bool,
+    pub(super) command: Command,
     /// Whether a supervisor restarts the process after a crash.
     pub(super) is_enabled: bool,
+    /// Whether it also restarts the process after an exit.
+    pub(super) restarts_always: bool,
     runtime: Option<Runtime>,
     process: Arc<Mutex<Process>>,
 }
@@ -64,6 +106,8 @@ pub(super) struct World {
     /// What the operator has done, for the report of a violation.
     pub(super) steps: Vec<String>,
     pub(super) has_faults: bool,
+    /// The hosts that [`NAME`] lists, although they are not those of production.
+    pub(super) stale_records: BTreeSet<usize>,
     /// The host that has crashed or is cut off.
     faulty: Option<usize>,
     histories: Arc<Histories>,
@@ -74,20 +118,27 @@ pub(super) fn peer(host: usize) -> PeerId {
     address(host).into()
 }
 
+/// Returns the addresses of `hosts`, separated by commas.
+pub(super) fn list(hosts: Range<usize>) -> String {
+    hosts.map(|host| address(host).to_string()).collect::<Vec<_>>().join(",")
+}
+
 impl World {
     pub(super) fn new(seed: u64) -> Self {
         let mut rng = SimRng::new(seed, "life cycle");
-        let site = Site::new(seed, HOSTS + 1, &mut rng);
+        let site = Site::new(seed, OPERATOR + 1, &mut rng);
         let mut new_host = || Host {
             disk: SimDisk::new(rng.below(u64::MAX)),
-            is_learner: false,
+            command: Command::new(Deployment::Staging, &list(STAGING)),
             is_enabled: false,
+            restarts_always: false,
             runtime: None,
             process: Arc::default(),
         };
-        let hosts: Vec<Host> = (0..=HOSTS).map(|_| new_host()).collect();
+        let hosts: Vec<Host> = (0..=OPERATOR).map(|_| new_host()).collect();
+        let options = options_with_short_log().runtime;
         Self {
-            operator: site.start(HOSTS, &hosts[HOSTS].disk, options_with_short_log().runtime, &()),
+            operator: site.start(OPERATOR, &hosts[OPERATOR].disk, options, &()),
             histories: Histories::new(&site.executor),
             site,
             rng,
@@ -95,6 +146,7 @@ impl World {
             checks: Checks::default(),
             steps: Vec::new(),
             has_faults: false,
+            stale_records: BTreeSet::new(),
             faulty: None,
         }
     }
@@ -103,9 +155,16 @@ impl World {
         self.steps.push(format!("{:8.1} s  {step}", self.site.now().as_secs_f64()));
     }
 
+    /// Starts `command` on `host`, which must not be running.
+    pub(super) fn start_with(&mut self, host: usize, command: Command) {
+        assert!(self.hosts[host].runtime.is_none(), "m{host} is running");
+        self.hosts[host].command = command;
+        self.start(host);
+    }
+
     /// Starts the member on `host`, unless it is running.
     pub(super) fn start(&mut self, host: usize) {
-        let Host { disk, is_learner, is_enabled, runtime, process } = &mut self.hosts[host];
+        let Host { disk, command, is_enabled, runtime, process, .. } = &mut self.hosts[host];
         *is_enabled = true;
         if runtime.is_some() {
             return;
@@ -117,14 +176,12 @@ impl World {
             options_with_short_log().runtime,
             &observed,
         ));
-        let seeds: Vec<String> = (0..SEEDS).map(|seed| address(seed).to_string()).collect();
-        let builder = RaftGroupService::builder(GROUP, peer(host)).seeds(seeds.join(","));
-        let builder = if *is_learner { builder.join_as_learner() } else { builder };
+        let builder = command.builder(host);
         let builder = builder.runtime(runtime).data_dir("/data").options(options_with_short_log());
 
         *process = Arc::default();
         let process = Arc::clone(process);
-        let writes = Arc::clone(&self.checks.writes);
+        let writes = self.checks.writes(command.deployment);
         let env = runtime.env();
         runtime.env().spawn_on_loop("boot", async move {
             let service = builder.start_app(Numbers::default()).await.expect("the start succeeds");
@@ -140,6 +197,7 @@ impl World {
     /// Stops the member on `host` for good, as in a power failure.
     pub(super) fn stop(&mut self, host: usize) {
         self.hosts[host].is_enabled = false;
+        self.hosts[host].restarts_always = false;
         self.crash(host);
     }
 
@@ -189,17 +247,32 @@ impl World {
         }
     }
 
+    /// Updates the DNS record of `host`, and restarts its process, each after a random delay.
+    fn supervise(&mut self, host: usize) {
+        let Host { command, is_enabled, restarts_always, .. } = &self.hosts[host];
+        if self.rng.chance(30) {
+            let is_production = *is_enabled && command.deployment == Deployment::Production;
+            let is_listed = is_production || self.stale_records.contains(&host);
+            self.site.net.names.set_record(NAME, host, is_listed);
+        }
+        if *restarts_always && self.exit(host).is_some() && self.rng.chance(100) {
+            self.crash(host);
+            self.start(host);
+        }
+    }
+
     /// Runs for one [`TICK`], and then checks the invariants that apply at all times.
     fn tick(&mut self) -> Check {
         self.site.run_for(TICK);
         if self.rng.chance(70) || !self.has_faults {
             self.change_fault();
         }
-        for host in 0..HOSTS {
+        for host in 0..OPERATOR {
+            self.supervise(host);
             let Some(handle) = self.handle(host) else { continue };
             let report = handle.node().report();
             self.histories.check_member(host, handle.node(), &report.status);
-            self.checks.check(&report)?;
+            self.checks.check(self.hosts[host].command.deployment, &report)?;
         }
         self.site.executor.report_panic();
         self.site.executor.violation().map_or(Ok(()), Err)
@@ -245,7 +318,7 @@ impl World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        for host in 0..=HOSTS {
+        for host in 0..=OPERATOR {
             self.crash(host);
         }
         self.site.executor.clear();
@@ -261,9 +334,8 @@ async fn run_client(handle: &AppHandle<Numbers>, env: &Env, writes: &Mutex<Write
             writes.lock().acknowledged.insert(number);
         }
         let acknowledged = writes.lock().acknowledged.clone();
-        let find_missing = move |set: &Numbers| acknowledged.difference(&set.0).next().copied();
-        if let Ok(Some(missing)) = handle.read(find_missing).await {
-            writes.lock().lost.get_or_insert(missing);
+        if let Ok(found) = handle.read(|set| set.0.clone()).await {
+            writes.lock().check_read(&acknowledged, &found);
         }
     }
 }

@@ -8,13 +8,14 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use jraft_core::PeerId;
-use jraft_core::env::BoxFuture;
+use jraft_core::env::{BoxFuture, ready};
 use jraft_core::members::Endpoint;
 use jraft_rpc::{Accept, Accepted, Net, Stream};
 use parking_lot::Mutex;
@@ -23,6 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::bandwidth::Bandwidth;
 use super::links::{Links, NetProfile};
 use super::message::MessageNet;
+use super::names::Names;
 use crate::executor::{Executor, ProcessId};
 use crate::rng::KeyedRng;
 
@@ -32,6 +34,7 @@ pub struct ByteNet {
     links: Arc<Mutex<Links>>,
     bandwidth: Vec<Bandwidth>,
     pub(super) peers: Vec<PeerId>,
+    names: Arc<Names>,
     ports: Mutex<Vec<Option<Port>>>,
     connection_count: Mutex<u64>,
 }
@@ -106,6 +109,7 @@ impl ByteNet {
             links: Arc::clone(&message_net.links),
             bandwidth: message_net.bandwidth.clone(),
             peers: message_net.peers.clone(),
+            names: Arc::clone(&message_net.names),
             ports: Mutex::new(vec![None; message_net.peers.len()]),
             connection_count: Mutex::new(0),
         })
@@ -132,7 +136,7 @@ impl ByteNet {
     /// Opens a connection. Returns `None` if the attempt gets no response at all.
     fn connect(self: &Arc<Self>, from: Owner, to: &Endpoint) -> Option<io::Result<ByteStream>> {
         let connection_refused = || Some(Err(io::Error::from(io::ErrorKind::ConnectionRefused)));
-        let Some(node) = self.peers.iter().position(|peer| peer.endpoint() == to) else {
+        let Some(node) = self.names.route(to) else {
             return connection_refused();
         };
         if self.links.lock().is_cut(from.node(), node)
@@ -504,6 +508,10 @@ impl Net for Interface {
                 None => std::future::pending().await,
             }
         })
+    }
+
+    fn addresses(&self, name: &Endpoint) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+        ready(Ok(self.net.names.addresses(name)))
     }
 
     fn listen(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {

@@ -2,6 +2,7 @@
 //! encoded, and each is delayed, lost or duplicated independently.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -19,6 +20,7 @@ use tokio::sync::oneshot;
 
 use super::bandwidth::Bandwidth;
 use super::links::{Delivery, Links, MessageHeader};
+use super::names::Names;
 use super::payload::{HEADER_BYTES, Request, RequestHandlers, Response};
 use crate::executor::{Executor, ProcessId};
 
@@ -64,6 +66,7 @@ pub struct MessageNet {
     /// The bandwidth limits, by node.
     pub bandwidth: Vec<Bandwidth>,
     pub(super) peers: Vec<PeerId>,
+    pub(crate) names: Arc<Names>,
     ports: Mutex<Vec<Option<Port>>>,
     /// The messages held by a script, in the order in which they were sent.
     pub held_messages: Mutex<VecDeque<HeldMessage>>,
@@ -130,6 +133,7 @@ impl MessageNet {
             executor: Arc::clone(executor),
             links,
             bandwidth,
+            names: Arc::new(Names::new(&peers)),
             peers,
             ports,
             held_messages: Mutex::default(),
@@ -155,10 +159,6 @@ impl MessageNet {
         let is_cut = links.is_cut(from, to) || links.is_cut(to, from);
         drop(links);
         !is_cut && !is_powered_off && self.listening_port(to).is_none()
-    }
-
-    fn node_at(&self, to: &Endpoint) -> Option<usize> {
-        self.peers.iter().position(|peer| peer.endpoint() == to)
     }
 
     fn listening_port(&self, node: usize) -> Option<Port> {
@@ -388,7 +388,7 @@ impl Client {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, RpcResult> {
-        let Some(node) = self.net.node_at(to).filter(|node| self.can_send_to(*node)) else {
+        let Some(node) = self.net.names.route(to).filter(|node| self.can_send_to(*node)) else {
             let reason = "no such node".to_owned();
             return ready(Err(RpcError::NotConnected { to: to.clone(), reason }));
         };
@@ -444,11 +444,15 @@ impl RaftClientService for Client {
         })
     }
 
+    fn addresses(&self, name: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
+        ready(self.net.names.addresses(name))
+    }
+
     /// Returns the time of the probe if `to` refuses connections, and `None` otherwise.
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         let probed_at = self.env.clock.now();
         let is_refused =
-            self.net.node_at(to).is_some_and(|to| self.net.refuses_connections(self.host, to));
+            self.net.names.route(to).is_some_and(|to| self.net.refuses_connections(self.host, to));
         let round_trip = self.env.sleep(Duration::from_millis(1));
         Box::pin(async move {
             round_trip.await;

@@ -6,6 +6,7 @@ pub mod bandwidth;
 pub mod bytes;
 pub mod links;
 pub mod message;
+pub(crate) mod names;
 pub(crate) mod observed;
 mod payload;
 pub mod sofajraft;

@@ -18,6 +18,7 @@ pub fn strip_request(mut request: RaftRequest) -> RaftRequest {
         }
         RaftRequest::AppendEntries(append) => {
             append.history_id = HistoryId::UNKNOWN;
+            append.term_ids = Default::default();
             append.lease = None;
             append.is_peer_unhealthy = false;
             append.is_voter_of_other_history = false;

@@ -1,7 +1,7 @@
 //! Network addresses. Corresponds to SOFAJRaft's `Endpoint`.
 
 use std::fmt;
-use std::net::Ipv6Addr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
 use smallvec::SmallVec;
@@ -74,6 +74,24 @@ impl Endpoint {
     pub fn spelled_as_in<'a>(&self, known: impl IntoIterator<Item = &'a Self>) -> Self {
         let spellings = known.into_iter().filter(|other| self.is_same_address(other));
         spellings.min_by_key(|other| *other != self).unwrap_or(self).clone()
+    }
+
+    /// Returns the endpoint `name@ip:port`, with which a client reaches one `address` of this name.
+    /// It still verifies the certificate against the name. No message contains such an endpoint.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pinned_to(&self, address: SocketAddr) -> Self {
+        let address = address.to_string();
+        let ip = address.rsplit_once(':').map_or("", |(ip, _port)| ip);
+        Self::new(format!("{}@{ip}", self.host), self.port)
+    }
+
+    /// Returns the name and the address of an endpoint from [`pinned_to`](Self::pinned_to).
+    #[doc(hidden)]
+    pub fn unpinned(&self) -> Option<(Self, SocketAddr)> {
+        let (name, ip) = self.host.split_once('@')?;
+        let address = format!("{ip}:{}", self.port).parse().ok()?;
+        Some((Self::new(name, self.port), address))
     }
 
     fn ipv6(&self) -> Option<(Ipv6Addr, u32)> {

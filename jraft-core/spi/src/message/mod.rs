@@ -6,6 +6,7 @@
 
 mod cli;
 mod report;
+mod term_ids;
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -21,6 +22,7 @@ pub use cli::{CliCommand, CliRequest, CliResponse, PeerListChange};
 pub use report::{
     AppliedHash, ApplyProgress, Fitness, MemberReport, StartMethod, SupportedVersions, TimeEstimate,
 };
+pub use term_ids::TermIds;
 
 /// A request to a node, from another node or from an admin client.
 #[derive(Clone, Debug, PartialEq)]
@@ -217,6 +219,9 @@ pub struct AppendEntriesRequest {
     pub term: Term,
     /// The sender's history ID (extension).
     pub history_id: HistoryId,
+    /// The IDs of the latest terms. Only set in probes, and in heartbeats before the logs have
+    /// matched (extension).
+    pub term_ids: TermIds,
     /// The ID of the entry that precedes `entries`.
     pub prev: LogId,
     /// The leader's commit index.

@@ -186,6 +186,14 @@ pub struct StablePbMeta {
     pub start_method: ::core::option::Option<u64>,
     #[prost(string, optional, tag = "113")]
     pub confirmed_as: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "114")]
+    pub copy_of: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, optional, tag = "115")]
+    pub seeks_vote: ::core::option::Option<bool>,
+    #[prost(uint64, repeated, packed = "false", tag = "122")]
+    pub restored_as: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, packed = "false", tag = "123")]
+    pub term_ids: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, optional, tag = "116")]
     pub hash_differed_at: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "117")]
@@ -422,6 +430,8 @@ pub struct AppendEntriesRequest {
     pub voter_of_other_history: ::core::option::Option<bool>,
     #[prost(bool, optional, tag = "133")]
     pub offers_repair: ::core::option::Option<bool>,
+    #[prost(uint64, repeated, packed = "false", tag = "134")]
+    pub term_ids: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, optional, tag = "122")]
     pub start_method: ::core::option::Option<u64>,
 }

@@ -5,7 +5,7 @@ use prost::Message;
 use super::StorageError;
 use crate::conf::{Configuration, HistoryId};
 use crate::entity::{LogIndex, ParseError, PeerId, Term, crc32};
-use crate::message::StartMethod;
+use crate::message::{StartMethod, TermIds};
 use crate::pb;
 
 /// The state that a node persists outside its log: its term and vote, and the other values that
@@ -68,6 +68,20 @@ pub struct RaftMeta {
     /// has seeds. It keeps a removed member from joining again.
     #[doc(hidden)]
     pub confirmed_as: Option<PeerId>,
+    /// The member that was running when this node started with a copy of its data directory. The
+    /// node then does not take that member's place.
+    #[doc(hidden)]
+    pub copy_of: Option<PeerId>,
+    /// Whether the node has started without data to become a voter, and is not one yet.
+    #[doc(hidden)]
+    pub seeks_vote: bool,
+    /// The history ID with which a restore has left the node. It identifies the backup, also after
+    /// later recoveries.
+    #[doc(hidden)]
+    pub restored_as: HistoryId,
+    /// The IDs of the latest terms.
+    #[doc(hidden)]
+    pub term_ids: TermIds,
     /// The index at which the node's state hash has differed from the group's, or 0. Until a repair
     /// clears this, the node's state machine is halted.
     #[doc(hidden)]
@@ -147,6 +161,10 @@ impl RaftMeta {
             diverged_index: self.divergence.as_ref().map(|divergence| divergence.index.0),
             start_method: self.start_method.map(|method| method as u64),
             confirmed_as: self.confirmed_as.as_ref().map(PeerId::to_string),
+            copy_of: self.copy_of.as_ref().map(PeerId::to_string),
+            seeks_vote: self.seeks_vote.then_some(true),
+            restored_as: self.restored_as.to_wire().collect(),
+            term_ids: self.term_ids.to_wire().collect(),
             hash_differed_at: Some(self.hash_differed_at.0).filter(|index| *index != 0),
             mismatch_at: Some(self.mismatch_at.0).filter(|index| *index != 0),
             replay_differed_at: Some(self.replay_differed_at.0).filter(|index| *index != 0),
@@ -179,6 +197,9 @@ impl RaftMeta {
         let mut meta = Self::new(Term(term), Some(vote).filter(|vote| !vote.is_empty()));
         meta.longest_lease_ms = message.longest_lease_ms.unwrap_or_default();
         meta.history_id = HistoryId::from_wire(&message.history_id);
+        meta.restored_as = HistoryId::from_wire(&message.restored_as);
+        meta.term_ids = TermIds::from_wire(&message.term_ids);
+        meta.seeks_vote = message.seeks_vote.unwrap_or_default();
         meta.incarnation = message.incarnation.unwrap_or_default();
         meta.lost_data = message.lost_data.unwrap_or_default();
         meta.min_last_index = LogIndex(message.min_last_index.unwrap_or_default());
@@ -199,6 +220,9 @@ impl RaftMeta {
         }
         if let Some(address) = message.confirmed_as {
             meta.confirmed_as = Some(parse_field("confirmed address", &address)?);
+        }
+        if let Some(address) = message.copy_of {
+            meta.copy_of = Some(parse_field("original member", &address)?);
         }
         if let Some((boot_id, micros)) = message.boot_id.zip(message.time_at_boot_us) {
             meta.time_at_boot = Some(TimeAtBoot { boot_id, micros });
@@ -247,6 +271,10 @@ mod tests {
             min_last_index: LogIndex(6),
             start_method: Some(StartMethod::App),
             confirmed_as: Some("d:1".parse().unwrap()),
+            copy_of: Some("e:1".parse().unwrap()),
+            seeks_vote: true,
+            restored_as: HistoryId::new(8),
+            term_ids: TermIds::from_wire(&[2, 22, 3, 33]),
             hash_differed_at: LogIndex(4),
             mismatch_at: LogIndex(3),
             replay_differed_at: LogIndex(2),

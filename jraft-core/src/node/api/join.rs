@@ -5,7 +5,7 @@ use jraft_consensus::Rejection;
 use jraft_consensus::event::Event;
 use jraft_consensus::membership::join::{JoinDecision, JoinRequest};
 use jraft_consensus::node_state::NodeState;
-use jraft_spi::{Configuration, Status};
+use jraft_spi::{Configuration, PeerId, Status};
 use serde::{Deserialize, Serialize};
 
 use super::handle::Node;
@@ -23,7 +23,16 @@ impl Node {
     }
 
     pub(crate) fn join_request(&self) -> JoinRequest {
-        self.inner().with_state(NodeState::join_request)
+        let now = self.inner().env.clock.now();
+        self.inner().with_state(|state| state.join_request(now))
+    }
+
+    pub(crate) fn is_without_group(&self) -> bool {
+        self.inner().with_state(NodeState::is_without_group)
+    }
+
+    pub(crate) fn copy_of(&self) -> Option<PeerId> {
+        self.inner().with_state(|state| state.copy_of().cloned())
     }
 
     /// Returns whether this node cannot serve until it has joined.

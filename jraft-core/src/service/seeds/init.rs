@@ -12,24 +12,29 @@ use crate::error::Error;
 use crate::rejection;
 use crate::service::UserClient;
 use crate::service::admin::{REQUEST_TIMEOUT, query};
+use crate::service::names::HEADLESS_ADVICE;
+use crate::status::format::list;
 
 /// How long to wait for the seeds, and then for the first leader.
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// How long to wait for a given number of members. DNS records are often cached for 30 s.
+const DNS_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The codes with which a node refuses to take part, so that a retry would not help.
 const REFUSALS: [RaftError; 3] = [RaftError::EEXISTS, RaftError::EINVAL, RaftError::EACCES];
 
-/// Creates `group` on the nodes at `addresses` and at their seeds, and returns its members. See
-/// [`CliService::init`](crate::admin::CliService::init).
+/// Creates `group` on the nodes at `addresses` and at their seeds, and returns its members. `count`
+/// is their number, if known. See [`CliService::init`](crate::admin::CliService::init).
 #[inline(never)]
 pub(crate) fn init<'a>(
     client: &'a UserClient,
     env: &'a Env,
     group: &'a GroupId,
     addresses: Vec<Endpoint>,
+    count: Option<usize>,
 ) -> BoxFuture<'a, Result<Configuration, Error>> {
     Box::pin(async move {
-        let init = Init { client, env, group, addresses };
+        let init = Init { client, env, group, addresses, count };
         let rejected = |status| Error::Rejected(rejection::from_code(status));
         let survey = init.wait_for_seeds().await.map_err(rejected)?;
         let members = first_members(&survey).map_err(rejected)?;
@@ -46,35 +51,68 @@ struct Init<'a> {
     env: &'a Env,
     group: &'a GroupId,
     addresses: Vec<Endpoint>,
+    count: Option<usize>,
 }
 
 impl Init<'_> {
     /// Returns a survey to which all seeds have responded, after they have listened for an existing
     /// group. Fails if one of them has the group, or knows of it.
     async fn wait_for_seeds(&self) -> Result<Survey, Status> {
-        let deadline = self.env.clock.now() + TIMEOUT;
+        let timeout = if self.count.is_some() { DNS_TIMEOUT } else { TIMEOUT };
+        let deadline = self.env.clock.now() + timeout;
         loop {
             let survey = Survey::of(self.client, self.group, &self.addresses).await;
             check_no_group(&survey)?;
-            let Some(error) = survey.errors.values().next() else {
-                if !survey.nodes.values().any(|node| node.is_listening) {
-                    return Ok(survey);
+            self.check_may_complete(&survey)?;
+            match self.describe_missing(&survey) {
+                None if !survey.nodes.values().any(|node| node.is_listening) => return Ok(survey),
+                Some(missing) if self.env.clock.now() >= deadline => {
+                    return Err(Status::new(RaftError::EHOSTDOWN, missing));
                 }
-                self.env.sleep(RETRY_INTERVAL).await;
-                continue;
-            };
-            if error.is(RaftError::EACCES) {
-                return Err(error.clone());
+                _ => self.env.sleep(RETRY_INTERVAL).await,
             }
-            if self.env.clock.now() >= deadline {
-                let message = format!(
-                    "all seeds must be up, because any of them may have the group: {}",
-                    survey.describe_errors()
-                );
-                return Err(Status::new(RaftError::EHOSTDOWN, message));
-            }
-            self.env.sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    /// Fails if no later survey could show that all members are up.
+    fn check_may_complete(&self, survey: &Survey) -> Result<(), Status> {
+        let mut errors = survey.all_errors().map(|(_, error)| error);
+        if let Some(denial) = errors.find(|error| error.is(RaftError::EACCES)) {
+            return Err(denial.clone());
+        }
+        let problem = match (&survey.shared_id, self.count, survey.open_name()) {
+            (Some(id), ..) => format!(
+                "several processes run as {id}: start each with an address that only it has"
+            ),
+            (None, None, Some(name)) => format!(
+                "{name} is not the own address of the process that responds there, so further \
+                 ones may be missing. State how many there are, as in `init --members 3`"
+            ),
+            (None, Some(count), _) if survey.nodes.len() > count => format!(
+                "more than {count} processes wait for this group: {}",
+                list(survey.nodes.keys())
+            ),
+            _ => return Ok(()),
+        };
+        Err(Status::new(RaftError::EINVAL, problem))
+    }
+
+    /// Says which members are missing from `survey`, if any are.
+    fn describe_missing(&self, survey: &Survey) -> Option<String> {
+        if !survey.errors.is_empty() {
+            return Some(format!(
+                "all seeds must be up, because any of them may have the group: {}",
+                survey.describe_errors()
+            ));
+        }
+        let found = survey.nodes.len();
+        let count = self.count.filter(|count| found < *count)?;
+        let advice = match survey.open_name() {
+            Some(_) => HEADLESS_ADVICE,
+            None => "Name the others too, because they are no seeds",
+        };
+        let nodes = list(survey.nodes.keys());
+        Some(format!("only {found} of {count} processes were found: {nodes}. {advice}"))
     }
 
     /// Gives `members` as the initial configuration to each of them that has responded.
@@ -106,7 +144,7 @@ impl Init<'_> {
             }
             let result = self.request_bootstrap(&survey, &members).await;
             if self.env.clock.now() >= deadline {
-                let errors = survey.errors.into_values().chain(result.err());
+                let errors = survey.errors.into_values().flatten().chain(result.err());
                 let errors: String = errors.map(|error| format!("; {}", error.message())).collect();
                 let message = format!("the new group has no leader yet{errors}");
                 return Err(Status::new(RaftError::ETIMEDOUT, message));

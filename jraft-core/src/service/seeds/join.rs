@@ -8,6 +8,7 @@ use jraft_consensus::membership::join::{JoinProgress, JoinRequest, REFUSED};
 use jraft_spi::env::MonoTime;
 use jraft_spi::{PeerId, RaftError, Status};
 
+use super::histories::SeenHistories;
 use super::processors::{Addressed, JOIN_RPC};
 use super::survey::{Survey, has_log, is_copy_of};
 use crate::node::{JoinResponse, Node};
@@ -18,6 +19,8 @@ use crate::service::{Runtime, UserClient};
 const MIN_DELAY: Duration = Duration::from_millis(100);
 /// The longest delay of a node that waits to join.
 const MAX_DELAY: Duration = Duration::from_secs(1);
+/// The longest delay of a new learner, which becomes a voter early if the group needs one.
+const MAX_LEARNER_DELAY: Duration = Duration::from_secs(4);
 /// The longest delay of a node that works without a confirmation, or whose attempts keep the leader
 /// from making other changes.
 const MAX_LONG_DELAY: Duration = Duration::from_secs(30);
@@ -37,7 +40,8 @@ pub(in crate::service) fn spawn(node: Node, runtime: &Runtime) {
     let env = node.inner().env.clone();
     let next_log_at = env.clock.now() + FIRST_LOG_DELAY;
     env.spawn_on_loop("join", async move {
-        let joiner = Joiner { node: &node, client, next_log_at };
+        let joiner =
+            Joiner { node: &node, client, next_log_at, histories: SeenHistories::default() };
         tokio::select! {
             biased;
             _ = node.inner().stopped() => {}
@@ -46,10 +50,21 @@ pub(in crate::service) fn spawn(node: Node, runtime: &Runtime) {
     });
 }
 
+/// What the leader has decided.
+enum Outcome {
+    /// The node is a member, and needs no further attempt.
+    Confirmed,
+    /// The node is a member, but may still lack its vote or its first entries.
+    Added,
+    Removed,
+}
+
 /// Why an attempt has brought no decision.
 enum Failure {
-    /// The node must stop, because it would count as a second member beside an existing one.
-    Duplicate(Status),
+    /// The node must stop, because it has a copy of the directory of this running member.
+    Copy(PeerId),
+    /// The node must stop, because the group lists it under this other name.
+    Alias(PeerId),
     /// The leader has tried to add the node, and has given up.
     NotCaughtUp(String),
     Retry(String),
@@ -59,6 +74,7 @@ struct Joiner<'a> {
     node: &'a Node,
     client: UserClient,
     next_log_at: MonoTime,
+    histories: SeenHistories,
 }
 
 impl Joiner<'_> {
@@ -69,14 +85,20 @@ impl Joiner<'_> {
             let mut leader_changes = self.node.watch_leader();
             let started_at = node.env.clock.now();
             match self.attempt().await {
-                Ok(JoinResponse::Member) => {
-                    return node.inbox.send(Event::Join(JoinProgress::Confirmed));
+                Ok(Outcome::Confirmed) => return self.send(JoinProgress::Confirmed),
+                Ok(Outcome::Added) => {
+                    self.send(JoinProgress::Added);
+                    backoff = backoff.min(MAX_LEARNER_DELAY);
+                    node.env.sleep(backoff).await;
                 }
-                Ok(JoinResponse::Removed) => {
+                Ok(Outcome::Removed) => {
                     slog::warn!(node.env.log, "{}", REFUSED);
-                    return node.inbox.send(Event::Join(JoinProgress::Refused));
+                    return self.send(JoinProgress::Refused);
                 }
-                Err(Failure::Duplicate(error)) => return node.inbox.send(Event::Failed(error)),
+                Err(Failure::Copy(original)) => return self.send(JoinProgress::Copy(original)),
+                Err(Failure::Alias(alias)) => {
+                    return node.inbox.send(Event::Failed(alias_error(&alias)));
+                }
                 Err(Failure::NotCaughtUp(problem)) => {
                     self.report(problem);
                     // The leader makes no other change during an attempt, so give it as long.
@@ -85,9 +107,7 @@ impl Joiner<'_> {
                 Err(Failure::Retry(problem)) => {
                     self.report(problem);
                     node.env.sleep(MIN_DELAY).await;
-                    let limit =
-                        if self.node.is_waiting_to_join() { MAX_DELAY } else { MAX_LONG_DELAY };
-                    let delay = backoff.min(limit) - MIN_DELAY;
+                    let delay = backoff.min(self.max_delay()) - MIN_DELAY;
                     node.env.timeout(delay, leader_changes.changed()).await;
                 }
             }
@@ -95,26 +115,64 @@ impl Joiner<'_> {
         }
     }
 
+    fn max_delay(&self) -> Duration {
+        if self.node.is_waiting_to_join() || self.node.is_without_group() {
+            return MAX_DELAY;
+        }
+        if self.node.join_request().seeks_vote { MAX_LEARNER_DELAY } else { MAX_LONG_DELAY }
+    }
+
     /// Finds the leader, and sends it the request.
-    async fn attempt(&self) -> Result<JoinResponse, Failure> {
+    async fn attempt(&mut self) -> Result<Outcome, Failure> {
         let own = self.node.report();
         let survey = Survey::around(&self.client, own.clone()).await;
         if let Some(original) = running_original(&survey, &own) {
-            return Err(Failure::Duplicate(copy_error(original)));
+            return Err(Failure::Copy(original.clone()));
         }
+        self.check_one_group(&survey)?;
         let request = self.node.join_request();
         let leaders = survey.nodes.values().filter(|node| node.status.is_leader());
         let leader = leaders.max_by_key(|node| (!node.is_in_other_history(&own), node.status.term));
+        let me = &own.status.id;
+        let is_listed = leader.is_some_and(|leader| leader.status.members().any(|peer| peer == me));
+        if let Some(original) = self.node.copy_of().filter(|_| !is_listed) {
+            return Err(Failure::Retry(explain_refused_copy(&original, me)));
+        }
         let Some(leader) = leader else {
             return Err(Failure::Retry(explain_missing_leader(&survey, &own, &request)));
         };
         if let Some(alias) = listed_alias(&survey, leader, &own, &request) {
-            return Err(Failure::Duplicate(alias_error(alias)));
+            return Err(Failure::Alias(alias.clone()));
         }
 
-        let leader = &leader.status.id;
+        // The response does not state the role, so the next survey must show it.
+        let has_role = !request.seeks_vote || leader.status.conf.contains(me);
+        Ok(match self.ask(&leader.status.id, request).await? {
+            JoinResponse::Member if has_role && !self.node.is_without_group() => Outcome::Confirmed,
+            JoinResponse::Member => Outcome::Added,
+            JoinResponse::Removed => Outcome::Removed,
+        })
+    }
+
+    /// Tells a node without data which leaders it may follow. Fails if it has seen two groups.
+    fn check_one_group(&mut self, survey: &Survey) -> Result<(), Failure> {
+        if !self.node.is_without_group() {
+            return Ok(());
+        }
+        self.histories.update(&survey.nodes);
+        let history = self.histories.only_history();
+        self.send(JoinProgress::Found(history.unwrap_or_default()));
+        history.map(drop).map_err(|[first, second]| {
+            Failure::Retry(format!(
+                "this node has no data, and has seen two groups with its name: one has {first}, \
+                 and the other {second}. It enters neither. See docs/tasks/members.md#two-groups"
+            ))
+        })
+    }
+
+    async fn ask(&self, leader: &PeerId, request: JoinRequest) -> Result<JoinResponse, Failure> {
         let timeout = self.node.inner().election_timeout() * REQUEST_TIMEOUTS;
-        let request = Addressed { group: own.status.group, peer: leader.clone(), request };
+        let request = Addressed { group: self.node.group().clone(), peer: leader.clone(), request };
         query(&self.client, JOIN_RPC, leader.endpoint(), &request, timeout).await.map_err(|error| {
             let problem = format!("waiting to join through {leader}: {}", error.message());
             match error.error() {
@@ -132,7 +190,11 @@ impl Joiner<'_> {
             slog::warn!(node.env.log, "{}", problem);
             self.next_log_at = now + LOG_INTERVAL;
         }
-        node.inbox.send(Event::Join(JoinProgress::Failed(problem)));
+        self.send(JoinProgress::Failed(problem));
+    }
+
+    fn send(&self, progress: JoinProgress) {
+        self.node.inner().inbox.send(Event::Join(progress));
     }
 }
 
@@ -151,13 +213,12 @@ fn running_original<'a>(survey: &'a Survey, own: &NodeReport) -> Option<&'a Peer
     (!is_listed(own)).then_some(&original.status.id)
 }
 
-fn copy_error(original: &PeerId) -> Status {
-    let message = format!(
-        "this node has a copy of the data directory of {original}, which is running and is \
-         the member now. To move that member here, stop it first. To add a member, start this node \
-         with an empty directory"
-    );
-    Status::new(RaftError::EEXISTS, message)
+fn explain_refused_copy(original: &PeerId, me: &PeerId) -> String {
+    format!(
+        "this node has a copy of the data directory of {original}, and has seen that member \
+         running. To add a member, start it with an empty directory. If {original} has stopped \
+         for good and this copy is to take its place, run `jraft-admin replace {original} {me}`"
+    )
 }
 
 /// Returns a member whose address is another name of the new node `own`. One process would
@@ -170,7 +231,8 @@ fn listed_alias<'a>(
 ) -> Option<&'a PeerId> {
     let me = &own.status.id;
     let is_new = request.confirmed_as.is_none() && leader.status.members().all(|peer| peer != me);
-    let is_alias = |member: &&PeerId| survey.aliases.get(member.endpoint()) == Some(me);
+    let is_alias =
+        |member: &&PeerId| survey.aliases.contains(&(member.endpoint().clone(), me.clone()));
     leader.status.members().find(is_alias).filter(|_| is_new)
 }
 
@@ -196,6 +258,9 @@ fn explain_missing_leader(survey: &Survey, own: &NodeReport, request: &JoinReque
             "waiting for the group of {member} to have a leader. If most voters have lost their \
              data, see docs/tasks/lost-majority.md"
         ),
+        (None, None) if survey.open_name().is_some() => {
+            "waiting to join a group, or for `jraft-admin init --members N`".to_owned()
+        }
         (None, None) => "waiting to join a group, or for `jraft-admin init`".to_owned(),
     };
     if survey.errors.is_empty() {

@@ -2,8 +2,10 @@
 //!
 //! [`jraft_consensus::membership::join`] explains the rules. Both procedures start with a `survey`,
 //! which finds the nodes of the group. `init` then creates the group on all of them, and `join`
-//! asks their leader for membership. `processors` serves the two requests.
+//! asks their leader for membership. `histories` keeps it out of another group, and `processors`
+//! serves the two requests.
 
+mod histories;
 pub(crate) mod init;
 pub(super) mod join;
 pub(super) mod processors;

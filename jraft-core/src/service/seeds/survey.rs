@@ -10,6 +10,7 @@ use jraft_spi::{Endpoint, GroupId, LogId, PeerId, RaftError, Status};
 use crate::service::UserClient;
 use crate::service::admin::query;
 use crate::service::admin::reports::{Page, PageRequest, REPORTS_RPC};
+use crate::service::names::{ask_each, may_hide_processes};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Limits the requests of one survey, so that a faulty process cannot exhaust memory.
@@ -20,9 +21,12 @@ const MAX_ADDRESSES: usize = 1000;
 pub(super) struct Survey {
     /// By their own IDs.
     pub(super) nodes: BTreeMap<PeerId, NodeReport>,
-    /// The addresses that are other names of a node, such as `localhost`.
-    pub(super) aliases: BTreeMap<Endpoint, PeerId>,
-    pub(super) errors: BTreeMap<Endpoint, Status>,
+    /// Each name at which a node with another address has responded, with that node.
+    pub(super) aliases: BTreeSet<(Endpoint, PeerId)>,
+    /// An ID with which several processes have responded.
+    pub(super) shared_id: Option<PeerId>,
+    /// A name has one error for each of its addresses that has failed.
+    pub(super) errors: BTreeMap<Endpoint, Vec<Status>>,
 }
 
 impl Survey {
@@ -51,15 +55,16 @@ impl Survey {
         loop {
             for address in discovered.drain(..) {
                 if asked.len() < MAX_ADDRESSES && asked.insert(address.clone()) {
-                    requests.push(async { (nodes_at(client, group, &address).await, address) });
+                    let ask = |process| nodes_at(client, group, process);
+                    requests.push(async move { (ask_each(client, &address, ask).await, address) });
                 }
             }
-            match requests.next().await {
-                Some((Ok(nodes), address)) => {
-                    discovered.extend(nodes.flat_map(|node| self.add(node, &address)));
+            let Some((results, address)) = requests.next().await else { return self };
+            for result in results {
+                match result {
+                    Ok(nodes) => discovered.extend(nodes.flat_map(|node| self.add(node, &address))),
+                    Err(error) => self.errors.entry(address.clone()).or_default().push(error),
                 }
-                Some((Err(error), address)) => drop(self.errors.insert(address, error)),
-                None => return self,
             }
         }
     }
@@ -68,7 +73,10 @@ impl Survey {
     fn add(&mut self, node: NodeReport, address: &Endpoint) -> Vec<Endpoint> {
         let status = &node.status;
         if status.id.endpoint() != address {
-            self.aliases.insert(address.clone(), status.id.clone());
+            self.aliases.insert((address.clone(), status.id.clone()));
+        }
+        if self.nodes.get(&status.id).is_some_and(|other| other.incarnation != node.incarnation) {
+            self.shared_id = Some(status.id.clone());
         }
         // The members of a node without a log are only those of an incomplete `init`.
         let members = status.members().filter(|_| has_log(&node));
@@ -78,9 +86,26 @@ impl Survey {
         addresses
     }
 
+    /// Returns a name on which the list of nodes depends, and that DNS may resolve only in part.
+    ///
+    /// That is a seed, or an address that an operator has typed for a node without other seeds.
+    pub(super) fn open_name(&self) -> Option<&Endpoint> {
+        let is_open = |(name, peer): &&(Endpoint, PeerId)| {
+            let is_seed = self.nodes.values().any(|node| node.seeds.contains(name));
+            let is_only_link = self.nodes[peer].seeds.len() == 1;
+            (is_seed || is_only_link) && may_hide_processes(name, peer.endpoint())
+        };
+        self.aliases.iter().find(is_open).map(|(name, _)| name)
+    }
+
+    pub(super) fn all_errors(&self) -> impl Iterator<Item = (&Endpoint, &Status)> {
+        let errors = self.errors.iter();
+        errors.flat_map(|(address, errors)| errors.iter().map(move |error| (address, error)))
+    }
+
     /// Returns the errors in one line.
     pub(super) fn describe_errors(&self) -> String {
-        let errors = self.errors.iter().map(|(address, error)| self.describe(address, error));
+        let errors = self.all_errors().map(|(address, error)| self.describe(address, error));
         errors.collect::<Vec<_>>().join("; ")
     }
 
@@ -112,10 +137,10 @@ pub(super) fn is_copy_of(node: &NodeReport, other: &NodeReport) -> bool {
 async fn nodes_at(
     client: &UserClient,
     group: &GroupId,
-    address: &Endpoint,
+    address: Endpoint,
 ) -> Result<impl Iterator<Item = NodeReport> + use<>, Status> {
     let request = PageRequest { group: Some(group.clone()), after: None, omits_nodes: false };
-    let page: Page = query(client, REPORTS_RPC, address, &request, TIMEOUT).await?;
+    let page: Page = query(client, REPORTS_RPC, &address, &request, TIMEOUT).await?;
     if page.nodes.is_empty() {
         let message = format!("{address} is up, but runs no group with the name {group}");
         return Err(Status::new(RaftError::ENOENT, message));
