@@ -5,6 +5,7 @@
 
 pub mod apps;
 pub mod cluster;
+pub mod dns;
 pub mod mutants;
 pub mod programs;
 pub mod sources;

@@ -15,6 +15,7 @@ mod grpc;
 #[path = "../../jraft-example/examples/locks.rs"]
 mod locks;
 mod members;
+mod one_name;
 mod paused_timers;
 mod releases;
 mod roles;

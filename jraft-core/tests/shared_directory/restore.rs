@@ -76,7 +76,7 @@ fn rejects_restore_without_members() {
         let (host, _other) = host_with_backup().await;
         let builder = host.builder("g").initial_conf("-").recover_from(BACKUP);
         let error = builder.start(ByteCount::default()).await.unwrap_err().to_string();
-        assert!(error.contains("without an initial configuration"), "{error}");
+        assert!(error.contains("members of an initial configuration"), "{error}");
     });
 }
 

@@ -6,7 +6,7 @@
 # creates the group. Clients then write continuously, while the first member loses its disk, a copy
 # of another starts beside it, and each in turn moves to a new address. Passes if:
 # - There is no group before `init`, and a second `init` is refused.
-# - The copy exits with an error, and after each other step all five voters are healthy within 30 s.
+# - The copy exits with an error, and after each later step all five voters are healthy within 30 s.
 # - No acknowledged write is lost, and no write is applied twice.
 
 seeds=127.0.0.1:9081,127.0.0.1:9082,127.0.0.1:9083
@@ -33,7 +33,7 @@ sleep 3
 check "there is no leader before init" "$(has_leader; echo $?) != 0"
 init
 check "init succeeds" "$? == 0"
-check_within 30 "the other two have joined" has_five_healthy_voters
+check_within 90 "the other two have become voters, after a minute as learners" has_five_healthy_voters
 init
 check "a second init is refused" "$? == 1"
 

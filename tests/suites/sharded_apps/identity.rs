@@ -1,48 +1,41 @@
 //! Machines with host names, whose DNS records are stale or differ between hosts.
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
 
 use futures_util::future::try_join_all;
 use jraft_cluster::Cluster;
 use jraft_cluster::admin::{Admin, ClusterStatus, InitOptions};
 use jraft_core::Runtime;
-use jraft_core::env::{BoxFuture, ready};
-use jraft_core::members::Endpoint;
-use jraft_core::rpc::{Accept, Net, Stream};
-use parking_lot::Mutex;
+use jraft_tests::dns::Dns;
 
 use super::{Keys, Memory, Site, Starting};
 
 const SEEDS: &str = "a:1,b:1,c:1";
 
-/// A network in which each name resolves to `10.0.0.N`.
-struct Dns {
-    net: Arc<dyn Net>,
-    records: Mutex<BTreeMap<String, u8>>,
-}
+/// The DNS records that some hosts see.
+struct View(Arc<Dns>);
 
-impl Dns {
-    fn new(site: &Site, hosts: [u8; 4]) -> Arc<Self> {
-        let dns = Arc::new(Self { net: site.world.net(), records: Mutex::default() });
-        dns.set(hosts);
-        dns
+impl View {
+    fn new(site: &Site, hosts: [u8; 4]) -> Self {
+        let view = Self(Dns::new(&site.world));
+        view.set(hosts);
+        view
     }
 
     /// Sets the records of `a` to `d`.
     fn set(&self, hosts: [u8; 4]) {
-        *self.records.lock() =
-            ["a", "b", "c", "d"].map(String::from).into_iter().zip(hosts).collect();
+        for (name, host) in ["a", "b", "c", "d"].into_iter().zip(hosts) {
+            self.0.set(name, &[host]);
+        }
     }
 
-    fn runtime(self: &Arc<Self>, site: &Site) -> Runtime {
-        site.world.runtime().transport(Arc::<Self>::clone(self)).build().unwrap()
+    fn runtime(&self, site: &Site) -> Runtime {
+        self.0.runtime(&site.world).build().unwrap()
     }
 
-    fn starting(self: &Arc<Self>, site: &Site, name: &str, host: u8, dir: &str) -> Starting {
+    fn starting(&self, site: &Site, name: &str, host: u8, dir: &str) -> Starting {
         let builder = Cluster::builder("keys", &format!("{name}:1"))
             .listen(&format!("10.0.0.{host}:1"))
             .seeds(SEEDS)
@@ -51,7 +44,7 @@ impl Dns {
         Box::pin(builder.start::<Memory<1>>())
     }
 
-    fn create(self: &Arc<Self>, site: &Site) -> Vec<Cluster<Keys>> {
+    fn create(&self, site: &Site) -> Vec<Cluster<Keys>> {
         let admin = Admin::new(&self.runtime(site), SEEDS).unwrap();
         let starts = [("a", 1), ("b", 2), ("c", 3)]
             .map(|(name, host)| self.starting(site, name, host, name));
@@ -60,7 +53,7 @@ impl Dns {
         site.world.block_on(both).unwrap().0
     }
 
-    fn wait_for_status(self: &Arc<Self>, site: &Site, condition: impl Fn(&ClusterStatus) -> bool) {
+    fn wait_for_status(&self, site: &Site, condition: impl Fn(&ClusterStatus) -> bool) {
         let admin = Admin::new(&self.runtime(site), SEEDS).unwrap();
         site.world.until("the status is as expected", || {
             site.world.wait(Duration::from_millis(500));
@@ -69,25 +62,10 @@ impl Dns {
     }
 }
 
-impl Net for Dns {
-    fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
-        self.net.connect(to)
-    }
-
-    fn addresses(&self, name: &Endpoint) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
-        let host = self.records.lock()[name.host()];
-        ready(Ok(vec![([10, 0, 0, host], 1).into()]))
-    }
-
-    fn listen(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
-        self.net.listen(endpoint)
-    }
-}
-
 #[test]
 fn machines_that_swap_ip_addresses_find_each_other() {
     let site = Site::new();
-    let dns = Dns::new(&site, [1, 2, 3, 4]);
+    let dns = View::new(&site, [1, 2, 3, 4]);
     for machine in dns.create(&site) {
         site.world.block_on(machine.shutdown()).unwrap();
     }
@@ -107,13 +85,13 @@ fn machines_that_swap_ip_addresses_find_each_other() {
 #[test]
 fn clone_that_resolves_its_name_to_itself_is_refused() {
     let site = Site::new();
-    let dns = Dns::new(&site, [1, 2, 3, 4]);
+    let dns = View::new(&site, [1, 2, 3, 4]);
     let _machines = dns.create(&site);
     let dir = site.dir.path();
     fs::create_dir(dir.join("clone")).unwrap();
     fs::copy(dir.join("c/machine.json"), dir.join("clone/machine.json")).unwrap();
 
-    let own_dns = Dns::new(&site, [1, 2, 9, 4]);
+    let own_dns = View::new(&site, [1, 2, 9, 4]);
     let error = site.world.block_on(own_dns.starting(&site, "c", 9, "clone")).unwrap_err();
     assert!(
         error.to_string().starts_with("another process runs as c:1, according to a:1, b:1"),

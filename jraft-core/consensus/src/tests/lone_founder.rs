@@ -127,12 +127,15 @@ fn founder_that_has_grown_serves_and_warns() {
     group.time_out_founder(1500);
     group.conf = conf(&[]);
     group.restart(0);
-    group.complete_change(0, &ConfigurationChange::add_peers([peer(1)]));
+    let mut response = group.change(0, &ConfigurationChange::add_peers([peer(1)]));
+    group.run_heartbeat_rounds(0, /* count */ 3, /* interval_ms */ 100);
+    response.try_recv().unwrap().unwrap();
     assert_eq!(group.state(0).grown_founder_warning(), None);
 
     group.conf = conf(&[0]);
     group.restart(0);
     group.elect(0);
+    group.run_heartbeat_round(0);
     assert!(group.state(0).grown_founder_warning().unwrap().contains("second group"));
-    group.complete_change(0, &ConfigurationChange::add_peers([peer(2)]));
+    assert!(group.state(0).check_founder_may_grow(&conf(&[0, 1, 2])).is_ok());
 }

@@ -34,7 +34,9 @@ impl Operator {
         STAGING.for_each(|host| self.world.start(host));
         self.world.block_on(self.init(&list(STAGING), /* count */ None))??;
 
-        let creation = self.world.rng.choose(&Creation::ALL);
+        // Consecutive seeds cover each case, and then each with the other transport.
+        let seed = self.world.site.executor.seed as usize;
+        let creation = Creation::ALL[(seed + seed / 4) % Creation::ALL.len()];
         *totals.creations.entry(creation).or_default() += 1;
         self.world.note(format_args!("{creation:?}"));
         self.members = (0..self.world.rng.choose(&[3, 5])).collect();
@@ -164,6 +166,8 @@ impl Operator {
         let cli = self.cli();
         let members = conf_of(self.members.clone());
         self.world.block_on(async move {
+            // The first attempt may use the connection to a process that has exited.
+            drop(cli.wait_for_leader(&group(), &conf_of([0]), Duration::from_secs(10)).await);
             let result = cli.change_peers(&group(), &conf_of([0]), members.peers()).await;
             result.map(drop).map_err(|error| error.to_string())
         })

@@ -37,7 +37,7 @@ impl Operator {
         // A process that has only ever seen the wrong group cannot know that.
         let has_seed =
             self.seeds == NAME || voters.iter().filter(|host| **host < SEEDS).count() > 1;
-        if !has_seed || voters.len() < 3 || !self.world.rng.chance(500) {
+        if !has_seed || voters.len() < 3 {
             return Ok(());
         }
         self.update_dns();

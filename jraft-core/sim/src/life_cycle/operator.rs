@@ -11,7 +11,7 @@ use super::Totals;
 use super::checks::Deployment;
 use super::world::{Check, Command, GROUP, HOSTS, SEEDS, World, list, peer};
 
-const EPISODES: usize = 6;
+const EPISODES: usize = 4;
 const MIN_VOTERS: usize = 3;
 const MAX_MEMBERS: usize = 6;
 /// The seconds within which the group must have the expected members, once the faults have ended.

@@ -1,49 +1,58 @@
 //! The random IDs that distinguish two leaders of one term.
 
+use std::sync::Arc;
+
 use crate::entity::Term;
 
 /// The IDs that the leaders of the latest terms have generated, in ascending order of the terms.
+///
+/// It has the size of a pointer, because every AppendEntries request has one, and most are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TermIds(Vec<(Term, u64)>);
+pub struct TermIds(Option<Arc<Vec<(Term, u64)>>>);
 
 impl TermIds {
     /// The number of terms that are kept.
     pub const MAX_LEN: usize = 16;
 
+    fn pairs(&self) -> &[(Term, u64)] {
+        self.0.as_deref().map_or(&[], Vec::as_slice)
+    }
+
     /// Returns the terms for which `other` has another ID.
     pub fn conflicts(&self, other: &Self) -> impl Iterator<Item = Term> {
         let differs = |(term, id): &&(Term, u64)| {
-            other.0.iter().any(|(other_term, other_id)| other_term == term && other_id != id)
+            other.pairs().iter().any(|(other_term, other_id)| other_term == term && other_id != id)
         };
-        self.0.iter().filter(differs).map(|(term, _)| *term)
+        self.pairs().iter().filter(differs).map(|(term, _)| *term)
     }
 
     /// Sets the ID of `term`, and forgets the oldest term if there are too many.
     pub fn insert(&mut self, term: Term, id: u64) {
-        match self.0.binary_search_by_key(&term, |(term, _)| *term) {
-            Ok(position) => self.0[position].1 = id,
-            Err(position) => self.0.insert(position, (term, id)),
+        let pairs = Arc::make_mut(self.0.get_or_insert_default());
+        match pairs.binary_search_by_key(&term, |(term, _)| *term) {
+            Ok(position) => pairs[position].1 = id,
+            Err(position) => pairs.insert(position, (term, id)),
         }
-        if self.0.len() > Self::MAX_LEN {
-            self.0.remove(0);
+        if pairs.len() > Self::MAX_LEN {
+            pairs.remove(0);
         }
     }
 
     /// Returns the IDs of `other`, and these for the further terms up to `last_kept`.
     #[must_use]
     pub fn merged(&self, last_kept: Term, other: &Self) -> Self {
-        let kept = self.0.iter().filter(|(term, _)| *term <= last_kept);
-        kept.chain(&other.0).copied().collect()
+        let kept = self.pairs().iter().filter(|(term, _)| *term <= last_kept);
+        kept.chain(other.pairs()).copied().collect()
     }
 
     /// Returns whether no ID is known.
     pub const fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.is_none()
     }
 
     /// Returns each term, followed by its ID.
     pub fn to_wire(&self) -> impl Iterator<Item = u64> {
-        self.0.iter().flat_map(|(term, id)| [term.0, *id])
+        self.pairs().iter().flat_map(|(term, id)| [term.0, *id])
     }
 
     /// Parses the output of [`to_wire`](Self::to_wire).

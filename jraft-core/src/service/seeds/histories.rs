@@ -67,7 +67,7 @@ impl SeenHistories {
     }
 }
 
-#[cfg(all(test, not(feature = "shuttle")))]
+#[cfg(test)]
 mod tests {
     use jraft_consensus::NodeStatus;
     use jraft_consensus::health::report::new_report;
