@@ -121,6 +121,24 @@ fn init_refuses_copies_of_one_directory() {
 }
 
 #[test]
+fn stale_seed_of_another_member_does_not_lead_to_other_group() {
+    in_virtual_time(async {
+        let (mut members, disks) = create().await;
+        let start_with = async |address, disk: &SimDisk, seeds| {
+            builder("g", address, disk).seeds(seeds).start_app(Counter::default()).await.unwrap()
+        };
+        let staging = start_with("s:1", &SimDisk::new(9), "s:1").await;
+        staging.init().await.unwrap();
+        members.pop().unwrap().shutdown().await.unwrap();
+        let _restarted = start_with("c:1", &disks[2], "a:1,s:1").await;
+
+        assert_eq!(read(&start("d:1", &SimDisk::new(4)).await).await, 100);
+        let misled = start_with("e:1", &SimDisk::new(5), "a:1,s:1").await;
+        wait_for_problem(&misled, "has seen two groups with its name").await;
+    });
+}
+
+#[test]
 fn copy_of_running_member_stops() {
     in_virtual_time(async {
         let (members, disks) = create().await;

@@ -40,7 +40,7 @@ macro_rules! process_args {
             #[arg(long, value_name = "HOST:PORT", env = "JRAFT_RAFT_LISTEN")]
             pub raft_listen: Option<$crate::members::Endpoint>,
             /// Raft addresses at which a process without data looks for the others. They may
-            /// include its own
+            /// include its own. One DNS name of all processes is enough
             #[arg(long, value_name = "A,B,C", env = "JRAFT_SEEDS")]
             pub seeds: Option<String>,
             /// Serve the status page, Prometheus metrics and health probes. With TLS, this uses

@@ -196,7 +196,8 @@ impl RaftGroupBuilder {
     /// their disks, they can bootstrap a second, empty group, even though a member that was added
     /// later still has the data. A node that is the only voter in the list therefore listens for a
     /// leader for up to 1.5 s before it bootstraps. If the leader of another group with this name
-    /// later counts it as a voter, it stops serving.
+    /// later counts it as a voter, it stops serving. If it is an `App` or a `StoredApp` with a data
+    /// directory, it also adds no voter: first restart it with [`seeds`](Self::seeds) instead.
     ///
     /// If the list is unset, `""` or `"-"`, the node waits until a leader adds it with
     /// [`Node::add_peer`].

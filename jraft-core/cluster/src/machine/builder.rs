@@ -138,7 +138,8 @@ pub struct ClusterBuilder {
 
 impl ClusterBuilder {
     /// Sets the addresses at which a machine without data looks for its cluster, separated by
-    /// commas. One that is up is enough, and the list may include this machine.
+    /// commas. One that is up is enough, and the list may include this machine. A DNS name stands
+    /// for all its addresses. A machine that has seen two clusters with its name enters neither.
     pub fn seeds(mut self, seeds: &str) -> Self {
         self.seeds = seeds.into();
         self

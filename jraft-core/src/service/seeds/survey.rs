@@ -27,20 +27,27 @@ pub(super) struct Survey {
     pub(super) shared_id: Option<PeerId>,
     /// A name has one error for each of its addresses that has failed.
     pub(super) errors: BTreeMap<Endpoint, Vec<Status>>,
+    /// Whether the seeds of the responding nodes are asked too.
+    follows_seeds: bool,
 }
 
 impl Survey {
     /// Asks `addresses`, and all that their nodes know.
     pub(super) async fn of(client: &UserClient, group: &GroupId, addresses: &[Endpoint]) -> Self {
-        Self::default().extend(client, group, addresses.to_vec()).await
+        Self { follows_seeds: true, ..Self::default() }
+            .extend(client, group, addresses.to_vec())
+            .await
     }
 
-    /// Asks all addresses that the local node knows, and all that their nodes know.
+    /// Asks all addresses that the local node knows, and all members that their nodes know.
+    ///
+    /// It omits the seeds of those nodes. They may be years old, and belong to another group now.
     pub(super) async fn around(client: &UserClient, local: NodeReport) -> Self {
         let group = local.status.group.clone();
         let mut survey = Self::default();
         let address = local.status.id.endpoint().clone();
-        let addresses = survey.add(local, &address);
+        let mut addresses = local.seeds.clone();
+        addresses.extend(survey.add(local, &address));
         survey.extend(client, &group, addresses).await
     }
 
@@ -81,7 +88,8 @@ impl Survey {
         // The members of a node without a log are only those of an incomplete `init`.
         let members = status.members().filter(|_| has_log(&node));
         let peers = members.chain(&status.leader).chain(&node.known_member).map(PeerId::endpoint);
-        let addresses = peers.chain(&node.seeds).cloned().collect();
+        let seeds = node.seeds.iter().filter(|_| self.follows_seeds);
+        let addresses = peers.chain(seeds).cloned().collect();
         self.nodes.insert(node.status.id.clone(), node);
         addresses
     }
