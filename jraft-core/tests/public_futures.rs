@@ -106,6 +106,7 @@ fn every_public_future_runs_without_tokio() {
         StatusWatch::until(&mut watch, |_| true);
         RaftGroupService::stopped(&leader);
         RaftGroupService::init(&leader);
+        RaftGroupService::init_members(&leader, 1);
         RaftGroupService::shutdown(leader);
         RaftGroupService::destroy(raw);
         Runtime::shutdown(&runtime);
@@ -199,6 +200,7 @@ fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
         CliService::write_sql(cli, group, conf, "", Duration::ZERO);
         CliService::snapshot(cli, group, peer);
         CliService::init(cli, group, conf);
+        CliService::init_members(cli, group, conf, 1);
         CliService::add_peer(cli, group, conf, peer);
         CliService::remove_peer(cli, group, conf, peer);
         CliService::change_peers(cli, group, conf, peers);

@@ -118,7 +118,10 @@ fn new_member_with_other_start_method_accepts_no_entries() {
     for right in METHODS {
         in_virtual_time(async {
             let (net, root) = (PipeNet::new(), tempfile::tempdir().unwrap());
-            let leader = start_with_data(&net, &root.path().join("a"), right).await;
+            let dir = root.path().join("a");
+            start_with_data(&net, &dir, right).await.1.await;
+            let leader = start(named_builder("g", &net, "a:1", "", &dir), right).await.unwrap();
+            sleep_ms(1000).await;
             let joiner = || named_builder("g", &net, "b:1", "", &root.path().join("b"));
             let advice = format!("the group was started with `{right}`");
             for wrong in others(right) {

@@ -96,7 +96,11 @@ fn tools_reach_every_member_behind_name_with_both_ip_versions() {
 
     // An address without a process may be a member that has the group.
     site.dns.set("all.test", &[1, 2, 3, 9]);
-    let error = site.world.block_on(cli.init_members(&group, &name(), 3)).unwrap_err();
+    let error = site
+        .world
+        .timeout(Duration::from_secs(70), cli.init_members(&group, &name(), 3))
+        .unwrap()
+        .unwrap_err();
     assert!(error.to_string().contains("all.test@10.0.0.9:1"), "{error}");
 
     site.dns.set("all.test", &[1, 2, 3]);

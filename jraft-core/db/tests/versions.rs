@@ -155,6 +155,8 @@ fn new_member_does_not_run_edited_migration<S: Table>() {
     cluster.member(0).propose(add("a")).unwrap();
     let contents = cluster.contents();
     cluster.conf = "";
+    cluster.start::<S, 1, ORIGINAL>(&[0]);
+    assert_eq!(cluster.contents(), contents);
     cluster.start::<S, 1, EDITED>(&[1]);
     block_on(cluster.member(0).node().add_peer(cluster.member(1).node().id().clone())).unwrap();
     assert_eq!(cluster.contents(), contents);

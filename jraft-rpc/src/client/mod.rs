@@ -136,7 +136,12 @@ impl RaftClientService for BoltClient {
 
     fn addresses(&self, name: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
         let peer = self.peer(name);
-        Box::pin(async move { peer.addresses().await })
+        let (sender, receiver) = oneshot::channel();
+        // A lookup needs the event loop, whereas the caller may be on any executor.
+        self.shared
+            .env
+            .spawn_on_loop("lookup", async move { drop(sender.send(peer.addresses().await)) });
+        Box::pin(async move { receiver.await.unwrap_or_default() })
     }
 
     fn stats(&self) -> Vec<PeerStats> {

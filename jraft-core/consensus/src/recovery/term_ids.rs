@@ -23,7 +23,7 @@ impl NodeState {
         if self.data.incarnation != 0 {
             let id = self.generate_id(now);
             self.data.term_ids.insert(self.term, id);
-            self.mark_membership_changed();
+            self.mark_term_ids_changed();
         }
         self.leadership.required_mut().outbound.term_ids = self.data.term_ids.clone();
     }
@@ -49,7 +49,7 @@ impl NodeState {
         let merged = self.data.term_ids.merged(self.log.last().term, leader_ids);
         if merged != self.data.term_ids {
             self.data.term_ids = merged;
-            self.mark_membership_changed();
+            self.mark_term_ids_changed();
         }
         Ok(())
     }

@@ -90,6 +90,9 @@ pub(super) struct PersistState {
     /// configuration (one that an operator set with `reset_peers`). Such a change also causes a
     /// write of `RaftMeta`, but no message waits for that write.
     membership_changed: bool,
+    /// Whether the term IDs have changed. They are written with the next change of the log, and so
+    /// need no fsync of their own.
+    term_ids_changed: bool,
     /// Set if the log on disk is unusable because it does not continue the snapshot. The log is
     /// reset to this index only before the next write to it. Until then the operator can still
     /// bring back a missing snapshot, for example by mounting its file system.

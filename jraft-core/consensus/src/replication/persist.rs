@@ -33,6 +33,11 @@ impl NodeState {
         self.persist.membership_changed = true;
     }
 
+    /// Makes the next write to the log persist the term IDs first.
+    pub(crate) const fn mark_term_ids_changed(&mut self) {
+        self.persist.term_ids_changed = true;
+    }
+
     /// Persists `RaftMeta` if it has changed.
     pub(crate) fn persist_meta(&mut self, step: &mut Step) {
         // A change of the history ID or of the forced configuration (set by `reset_peers`) must
@@ -81,6 +86,7 @@ impl NodeState {
     /// is issued first.
     pub(crate) fn persist_log_change(&mut self, write: Write, last: LogIndex, step: &mut Step) {
         assert!(last <= self.log.last().index, "a write must not go beyond the log in memory");
+        self.persist.membership_changed |= std::mem::take(&mut self.persist.term_ids_changed);
         self.persist_meta(step);
         if let Some(next) = self.persist.pending_log_reset.take() {
             self.persist_log_change(Write::Log(LogChange::Reset(next)), next.prev(), step);

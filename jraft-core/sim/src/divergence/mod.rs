@@ -12,7 +12,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use jraft_core::status::ProblemKind::{AwaitsRepair, Diverged, Repaired, RepliesDiffer};
-use jraft_spi::sim::set_point_hook;
+use jraft_spi::sim::{set_point_hook, set_thresholds};
 
 use self::programs::Flaw;
 use self::world::{Kind, TICK, World};
@@ -314,6 +314,8 @@ fn leader_of_database_survives_function_that_never_repeats() {
 /// member's entries again. Raft itself cannot notice that.
 #[test]
 fn member_with_different_entries_is_never_repaired() {
+    // The term IDs would stop the third member first, unless they are too old or of an old build.
+    set_thresholds(vec![("kept_term_ids".to_owned(), 0)]);
     let mut world = World::running(Kind::App, 3, /* seed */ 1);
     world.all().for_each(|host| world.crash(host));
     let old_disks = [0, 1].map(|host| world.hosts[host].disk.fork());

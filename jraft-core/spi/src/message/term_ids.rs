@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::entity::Term;
+use crate::sim::threshold;
 
 /// The IDs that the leaders of the latest terms have generated, in ascending order of the terms.
 ///
@@ -33,7 +34,7 @@ impl TermIds {
             Ok(position) => pairs[position].1 = id,
             Err(position) => pairs.insert(position, (term, id)),
         }
-        if pairs.len() > Self::MAX_LEN {
+        if pairs.len() > threshold("kept_term_ids", Self::MAX_LEN) {
             pairs.remove(0);
         }
     }
@@ -46,8 +47,8 @@ impl TermIds {
     }
 
     /// Returns whether no ID is known.
-    pub const fn is_empty(&self) -> bool {
-        self.0.is_none()
+    pub fn is_empty(&self) -> bool {
+        self.pairs().is_empty()
     }
 
     /// Returns each term, followed by its ID.

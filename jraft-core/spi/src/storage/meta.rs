@@ -296,15 +296,26 @@ mod tests {
             \x63\x3a\x31\xb8\x06\x08\xc8\x06\x05\xc8\x06\x04\xd2\x06\x03\x62\
             \x3a\x31\xd8\x06\x02\xe8\x06\x02\xf8\x06\x01\x80\x07\x06\
             \x8a\x07\x03\x64\x3a\x31\xc0\x07\x0a\xc8\x07\x15\xe5\x06\x84\x4f\xcd\x10";
+        let earlier_fields = RaftMeta {
+            copy_of: None,
+            seeks_vote: false,
+            restored_as: HistoryId::UNKNOWN,
+            term_ids: TermIds::default(),
+            ..all_fields()
+        };
         let first_fields = RaftMeta {
             hash_differed_at: LogIndex::ZERO,
             mismatch_at: LogIndex::ZERO,
             replay_differed_at: LogIndex::ZERO,
-            ..all_fields()
+            ..earlier_fields.clone()
         };
         assert_eq!(first_fields.encode(), expected);
-        let bytes = all_fields().encode();
+        let bytes = earlier_fields.encode();
         assert_eq!(&bytes[expected.len() - 12..][..9], b"\xa0\x07\x04\xa8\x07\x03\xb0\x07\x02");
+        let bytes = all_fields().encode();
+        assert_eq!(&bytes[expected.len() - 12..][..9], b"\x92\x07\x03e:1\x98\x07\x01");
+        let lists = b"\xd0\x07\x08\xd0\x07\0\xd8\x07\x02\xd8\x07\x16\xd8\x07\x03\xd8\x07\x21";
+        assert!(bytes[..bytes.len() - 6].ends_with(lists));
     }
 
     #[test]

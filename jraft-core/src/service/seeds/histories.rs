@@ -14,10 +14,10 @@ const MAX_NODES: usize = 1000;
 
 /// The history of each node with data, as of the last survey to which it has responded.
 #[derive(Default)]
-pub(super) struct SeenHistories(BTreeMap<PeerId, Sighting>);
+pub(super) struct SeenHistories(BTreeMap<PeerId, SeenNode>);
 
 #[derive(Clone, Copy)]
-struct Sighting {
+struct SeenNode {
     history: HistoryId,
     is_removed: bool,
 }
@@ -35,7 +35,7 @@ impl SeenHistories {
         for (peer, node) in nodes.iter().filter(|(_, node)| node.latest_history_id.latest() != 0) {
             let history = node.latest_history_id;
             if self.0.len() < MAX_NODES || self.0.values().all(|seen| seen.history != history) {
-                self.0.insert(peer.clone(), Sighting { history, is_removed: node.removed });
+                self.0.insert(peer.clone(), SeenNode { history, is_removed: node.removed });
             }
         }
     }
@@ -46,7 +46,7 @@ impl SeenHistories {
     /// Returns a node of each of two groups.
     pub(super) fn only_history(&self) -> Result<Option<u64>, [&PeerId; 2]> {
         // A node that was removed before a recovery keeps the old ID, but can never lead or vote.
-        let is_left_over = |seen: &Sighting| {
+        let is_left_over = |seen: &SeenNode| {
             seen.is_removed
                 && self.0.values().any(|other| other.history.parent == seen.history.current)
         };
