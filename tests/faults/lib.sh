@@ -295,7 +295,7 @@ run_load() { # CLIENTS SECONDS: generates load
 }
 # The timeout outlasts the faults, so that no outcome is unknown and the sums must be exact.
 start_load() { # CLIENTS [TIMEOUT_MS]: generates load until `stop_load`
-  nsenter --net="/run/netns/$client_ns" "${client_command[@]}" "$peers" --timeout-ms "${2:-60000}" load --concurrency "$1" --seconds 3600 \
+  ip netns exec "$client_ns" "${client_command[@]}" "$peers" --timeout-ms "${2:-60000}" load --concurrency "$1" --seconds 3600 \
     >"$work_dir/load.out" 2>>"$work_dir/client.err" &
   load_pid=$!
 }

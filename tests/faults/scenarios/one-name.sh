@@ -34,6 +34,7 @@ start_member() { # MEMBER
   pid[$1]=$!
 }
 init() { admin_all "$1" init "${@:2}" >>"$work_dir/admin.out" 2>&1; } # PEERS [OPTION...]
+finds_leader() { admin leader >>"$work_dir/admin.out"; }
 has_all_voters() { is_healthy "$name" && [ "$(admin peers | sort | paste -sd,)" = "$addresses" ]; }
 
 for count in 3 5; do
@@ -61,10 +62,11 @@ for count in 3 5; do
   sleep 2
   victim=$(leader)
   kill_member "$victim"
-  check_within 10 "the name leads to the new leader" admin leader
+  check_within 10 "the name leads to the new leader" finds_leader
   rm -rf "$work_dir/data$victim"
   start_member "$victim"
   check_within 30 "the old leader is repaired" has_all_voters
   stop_load
+  check "the clients have written through the name" "$(load_field acked) > 0"
   check_counter
 done
