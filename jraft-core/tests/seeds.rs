@@ -139,6 +139,79 @@ fn stale_seed_of_another_member_does_not_lead_to_other_group() {
 }
 
 #[test]
+fn empty_node_that_two_groups_call_enters_neither() {
+    in_virtual_time(async {
+        let (production, _) = create().await;
+        let staging = builder("g", "s:1", &SimDisk::new(9)).seeds("s:1");
+        let staging = staging.start_app(Counter::default()).await.unwrap();
+        staging.init().await.unwrap();
+        for leader in production.iter().chain([&staging]).filter(|group| group.node().is_leader()) {
+            leader.node().add_learners(vec!["d:1".parse().unwrap()]).await.unwrap();
+        }
+
+        // Its seed does not respond, so both groups call before the first survey ends.
+        let silent = builder("g", "d:1", &SimDisk::new(4)).seeds("x:1");
+        let empty = silent.start_app(Counter::default()).await.unwrap();
+        sleep_ms(20_000).await;
+        let is_refused = empty.node().report().failed_checks[&Check::Member].contains("two groups");
+        assert!(is_refused, "{:?}", empty.node().report());
+    });
+}
+
+#[test]
+fn learner_that_loses_its_disk_stays_one() {
+    in_virtual_time(async {
+        let (members, _) = create().await;
+        let learner = builder("g", "d:1", &SimDisk::new(4)).seeds(SEEDS).join_as_learner();
+        let learner = learner.start_app(Counter::default()).await.unwrap();
+        assert_eq!(read(&learner).await, 100);
+        learner.shutdown().await.unwrap();
+
+        let wiped = start("d:1", &SimDisk::new(5)).await;
+        sleep_ms(90_000).await;
+        assert_eq!(read(&wiped).await, 100);
+        assert_eq!(members[0].node().members().to_string(), "a:1,b:1,c:1,d:1/learner");
+    });
+}
+
+#[test]
+fn refusal_of_one_group_covers_all_in_its_directory() {
+    in_virtual_time(async {
+        let start_groups = async |address, disk: &SimDisk, groups: &[&str]| {
+            let runtime = runtime_builder().disk(Arc::new(disk.clone())).build().unwrap();
+            let mut started = Vec::new();
+            for group in groups {
+                let builder = RaftGroupService::builder(*group, address).runtime(&runtime);
+                let builder = builder.shared_data_dir("/data").seeds(SEEDS);
+                started.push(builder.start_app(Counter::default()).await.unwrap());
+            }
+            started
+        };
+        let disks = [1, 2, 3].map(SimDisk::new);
+        let mut processes = Vec::new();
+        for (address, disk) in SEEDS.split(',').zip(&disks) {
+            processes.push(start_groups(address, disk, &["g", "h"]).await);
+        }
+        for group in &processes[0] {
+            group.init().await.unwrap();
+        }
+        sleep_ms(2000).await;
+        let disk = disks[2].fork();
+        let copy = start_groups("d:1", &disk, &["g"]).await.remove(0);
+        copy.stopped().await;
+        for member in processes.pop().unwrap().into_iter().chain([copy]) {
+            drop(member.shutdown().await);
+        }
+
+        sleep_ms(5000).await;
+        let copies = start_groups("d:1", &disk, &["h", "g"]).await;
+        sleep_ms(10_000).await;
+        assert_eq!(processes[0][1].node().members().to_string(), SEEDS);
+        wait_for_problem(&copies[0], "has a copy of the data directory of c:1").await;
+    });
+}
+
+#[test]
 fn copy_of_running_member_stops() {
     in_virtual_time(async {
         let (members, disks) = create().await;
@@ -161,7 +234,7 @@ fn refused_copy_takes_no_place_until_operator_gives_it_one() {
 
         let copy = start("d:1", &disk).await;
         sleep_ms(30_000).await;
-        wait_for_problem(&copy, "run `jraft-admin replace c:1 d:1`").await;
+        wait_for_problem(&copy, "run `jraft-admin --all replace c:1 d:1`").await;
         assert!(copy.handle().propose(1).await.unwrap_err().is_rejected());
         let leader = members.iter().map(Member::node).find(|node| node.is_leader()).unwrap();
         leader.change_peers("a:1,b:1,d:1".split(',').flat_map(str::parse).collect()).await.unwrap();
@@ -283,6 +356,12 @@ fn restored_member_starts_with_same_command_after_recovery_and_move() {
             let builder = builder("g", address, disk).seeds("x:1,y:1").recover_from(&backup);
             builder.data_dir("/restored").start_app(Counter::default()).await.unwrap()
         };
+        let alone = builder("g", "w:1", &disk.fork()).seeds("w:1").recover_from(&backup);
+        let alone = alone.data_dir("/restored").start_app(Counter::default()).await.unwrap();
+        assert_eq!(read(&alone).await, 100);
+        let error = alone.node().add_peer("x:1".parse().unwrap()).await.unwrap_err();
+        assert_rejected(&error, RaftError::EINVAL, "without `initial_conf` or `recover_from`");
+
         let [kept, lost] = [disk.fork(), disk.fork()];
         let [survivor, other] = [restore("x:1", &kept).await, restore("y:1", &lost).await];
         assert_eq!(other.handle().propose(1).await.unwrap(), 101);

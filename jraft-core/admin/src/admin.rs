@@ -1,12 +1,13 @@
 //! The state that all commands share, and the inventory from which most of them start.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use jraft_cluster::admin::GroupStatus;
 use jraft_cluster::placement::Group;
 use jraft_core::admin::CliService;
 use jraft_core::internal::CliServiceExt;
-use jraft_core::internal::health::{Gap, Inventory};
+use jraft_core::internal::health::{self, Gap, Inventory};
 use jraft_core::members::{Endpoint, ParseError};
 use jraft_core::{Configuration, GroupId, PeerId, Runtime};
 use serde_json::json;
@@ -117,6 +118,22 @@ impl Admin {
         Ok(inventory)
     }
 
+    /// Fails if PEERS lead to two groups with the name `group`. A request would go to either.
+    pub(crate) async fn check_one_group(&self, group: &GroupId) -> Result<(), Failure> {
+        let inventory = self.try_inventory(&[]).await;
+        if inventory.groups.contains_key(group) {
+            named_group(&inventory, group)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether PEERS have a host name, which may stand for any number of processes.
+    pub(crate) fn has_host_name(&self) -> bool {
+        let is_name =
+            |peer: &Endpoint| peer.host().trim_matches(['[', ']']).parse::<IpAddr>().is_err();
+        endpoints(&self.peers).iter().any(is_name)
+    }
+
     /// Adds to `output` which groups `inventory` may lack.
     ///
     /// A process that did not list its groups may host some that no other process knows, so the
@@ -140,6 +157,21 @@ impl Admin {
     }
 }
 
+/// Returns the nodes of the group `name` to which PEERS lead, without those of another group that
+/// it merely lists. Fails if PEERS lead to two groups.
+pub(crate) fn named_group(inventory: &Inventory, name: &GroupId) -> Result<health::Group, Failure> {
+    let all = &inventory.groups[name];
+    let is_named = |peer: &PeerId| inventory.is_seed(peer.endpoint());
+    let mut group = all.clone();
+    // A node with only entries from before a recovery can be added, so a removed one is ignored.
+    if all.check_same_group().is_err() {
+        all.check_same_group_among(is_named).map_err(Failure::rejected)?;
+        let named = || all.nodes.values().filter(|node| is_named(&node.status.id));
+        group.nodes.retain(|_, node| named().all(|own| !own.is_in_other_history(node)));
+    }
+    Ok(group)
+}
+
 fn hosts_of(group: &GroupStatus) -> Configuration {
     let hosts = group.replicas.union(&group.leaving).cloned().map(PeerId::from);
     Configuration::new(hosts.collect(), Vec::new())
@@ -153,7 +185,8 @@ pub(crate) fn endpoints(conf: &Configuration) -> Vec<Endpoint> {
 /// Fails unless `process` has listed its nodes under that address.
 pub(crate) fn check_listed(inventory: &Inventory, process: &Endpoint) -> Result<(), Failure> {
     let Some(listing) = inventory.processes.get(process) else {
-        let message = format!("the nodes at {process} have another address: see `status`");
+        let message =
+            format!("the nodes at {process} have other addresses: list those, as in `status`");
         return Err(Failure::invalid(message));
     };
     match listing.error() {

@@ -13,7 +13,7 @@ use jraft_core::{GroupId, RaftError, Status};
 use jraft_db::open_stopped;
 use serde_json::{Value, json};
 
-use crate::admin::Admin;
+use crate::admin::{Admin, named_group};
 use crate::output::{Failure, Output, count_of, list_names};
 use crate::paths::{local_path, saved_in};
 use crate::progress;
@@ -123,7 +123,8 @@ impl Admin {
     ) -> Result<Output, Failure> {
         let inventory = self.inventory(&[]).await?;
         let name = self.choose_group(&inventory.groups.keys().collect::<Vec<_>>())?;
-        let view = inventory.groups[&name].view();
+        let group = named_group(&inventory, &name)?;
+        let view = group.view();
         if view.is_sofajraft() {
             return Err(Failure::invalid(
                 "SOFAJRaft cannot stream a backup: run `snapshot`, and copy its directory",

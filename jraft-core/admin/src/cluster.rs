@@ -1,5 +1,6 @@
 //! The commands under `cluster`, for programs that are built on `jraft-cluster`.
 
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -153,7 +154,7 @@ pub(crate) struct InitArgs {
     /// The number of machines that must be up. Required if a seed is a name of several machines
     /// [default: --replicas]
     #[arg(long, alias = "members", value_name = "N")]
-    machines: Option<usize>,
+    machines: Option<NonZeroUsize>,
     /// Rebuild a replica elsewhere once it has been unhealthy for this long, such as 10m
     #[arg(long, value_name = "TIME", default_value = "never")]
     replace_after: ReplaceAfter,
@@ -162,7 +163,7 @@ pub(crate) struct InitArgs {
 impl InitArgs {
     fn options(&self) -> InitOptions {
         let mut options = InitOptions::default();
-        options.min_machines = self.machines;
+        options.min_machines = self.machines.map(NonZeroUsize::get);
         options.settings.replicas = self.replicas;
         options.settings.replace_after = self.replace_after.time;
         options
@@ -181,7 +182,7 @@ pub(crate) struct RestoreArgs {
     /// The number of machines that must be up. Required if a seed is a name of several machines
     /// [default: the number of replicas]
     #[arg(long, alias = "members", value_name = "N")]
-    machines: Option<usize>,
+    machines: Option<NonZeroUsize>,
     /// Rebuild a replica elsewhere once it has been unhealthy for this long, such as 10m, or
     /// `never` [default: as in the backup]
     #[arg(long, value_name = "TIME")]
@@ -194,7 +195,7 @@ impl RestoreArgs {
         options.shards = self.shards;
         options.replicas = self.replicas;
         options.replace_after = self.replace_after.as_ref().map(|setting| setting.time);
-        options.min_machines = self.machines;
+        options.min_machines = self.machines.map(NonZeroUsize::get);
         options
     }
 }

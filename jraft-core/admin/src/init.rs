@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use jraft_core::admin::GroupResults;
 use jraft_core::internal::CliServiceExt;
 use jraft_core::internal::health::{Group, Inventory, NodeReportExt};
 use jraft_core::{Configuration, Error, GroupId};
@@ -20,20 +21,35 @@ impl Admin {
     /// Creates the selected group, or else all that wait to be created. Each must have `count`
     /// members, if that is given.
     pub(crate) async fn init(&self, count: Option<usize>) -> Result<Output, Failure> {
-        let groups = match &self.group {
-            Some(group) => vec![group.clone()],
-            None => self.groups_to_create().await?,
-        };
-        if let [group] = &groups[..] {
-            let members = self.init_group(group, count).await?;
-            let text = format!("created the group {group} with the members {members}");
-            return Ok(Output::new(text, json!({ "group": group, "members": members })));
+        if let Some(group) = &self.group {
+            return Ok(created(group, &self.init_group(group, count).await?));
         }
-        let calls = groups.into_iter().map(|group| async move {
-            let result = self.init_group(&group, count).await;
-            (group, result.map(drop))
-        });
-        Ok(summarize("created", &self.cli.run_for_groups(calls.collect(), CONCURRENT_GROUPS).await))
+        let mut groups = self.groups_to_create().await?;
+        let mut results = GroupResults::new();
+        if let [group] = &groups.clone()[..] {
+            let members = self.init_group(group, count).await?;
+            results.insert(group.clone(), Ok(()));
+            groups = self.further_groups(&results).await;
+            if groups.is_empty() {
+                return Ok(created(group, &members));
+            }
+        }
+        while !groups.is_empty() {
+            let calls = groups.into_iter().map(|group| async move {
+                let result = self.init_group(&group, count).await;
+                (group, result.map(drop))
+            });
+            results.extend(self.cli.run_for_groups(calls.collect(), CONCURRENT_GROUPS).await);
+            groups = self.further_groups(&results).await;
+        }
+        Ok(summarize("created", &results))
+    }
+
+    /// Returns the groups without data that have no result. They may have started meanwhile.
+    async fn further_groups(&self, results: &GroupResults) -> Vec<GroupId> {
+        let groups = self.try_inventory(&[]).await.groups.into_iter();
+        let further = groups.filter(|(name, group)| is_new(group) && !results.contains_key(name));
+        further.map(|(name, _)| name).collect()
     }
 
     async fn init_group(
@@ -51,7 +67,6 @@ impl Admin {
     /// each is reported as existing.
     async fn groups_to_create(&self) -> Result<Vec<GroupId>, Failure> {
         let inventory = self.wait_for_groups().await?;
-        let is_new = |group: &Group| !group.view().may_have_log();
         let has_new = inventory.groups.values().any(is_new);
         let selected = inventory.groups.iter().filter(|(_, group)| is_new(group) || !has_new);
         Ok(selected.map(|(name, _)| name.clone()).collect())
@@ -77,4 +92,13 @@ impl Admin {
             env.sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+fn is_new(group: &Group) -> bool {
+    !group.view().may_have_log()
+}
+
+fn created(group: &GroupId, members: &Configuration) -> Output {
+    let text = format!("created the group {group} with the members {members}");
+    Output::new(text, json!({ "group": group, "members": members }))
 }

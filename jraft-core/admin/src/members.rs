@@ -31,6 +31,8 @@ impl Members<'_> {
         let group = self.group;
         if !matches!(command, Leader | Peers { .. } | Learners { .. }) {
             self.prepare_change().await?;
+        } else if self.admin.has_host_name() {
+            self.admin.check_one_group(group).await?;
         }
 
         let voters = |voters: Vec<PeerId>| Output::voters_after_change(&voters);
@@ -55,15 +57,7 @@ impl Members<'_> {
     /// in PEERS. The operator can remove a member of the other group, by omitting it from PEERS.
     async fn prepare_change(&self) -> Result<(), Failure> {
         self.wait_for_leader(LEADER_TIMEOUT).await?;
-        let inventory = self.admin.try_inventory(&[]).await;
-        let Some(group) = inventory.groups.get(self.group) else { return Ok(()) };
-        // This ignores nodes that are not members, because one with only entries from before a
-        // recovery can be added. Any other node with another history rejects the leader itself.
-        if group.check_same_group().is_ok() {
-            return Ok(());
-        }
-        let is_in_peers = |peer: &PeerId| inventory.is_seed(peer.endpoint());
-        group.check_same_group_among(is_in_peers).map_err(Failure::rejected)
+        self.admin.check_one_group(self.group).await
     }
 
     async fn list(&self, only_alive: bool) -> Result<Configuration, Failure> {

@@ -78,6 +78,9 @@ impl Admin {
         let time_limit = args.time_limit;
         progress::animate(bar, "{spinner} running for {elapsed}");
 
+        if args.write || self.has_host_name() {
+            self.check_one_group(group).await?;
+        }
         if !args.write {
             let result = self.cli.query_sql(group, &self.peers, &script, time_limit).await?;
             return Ok(output(&result, /* is_write */ false));

@@ -472,7 +472,15 @@ fn distinguishes_groups_with_same_name() {
     assert_eq!(status.matches("another group with the same name").count(), 3, "{status}");
     let (exit, out, _) = Admin { peers: peers.concat().join(",") }.run(&["why"]);
     assert_eq!((exit, out.matches(": it belongs to another group").count()), (1, 3), "{out}");
-    for command in [&["remove", &peers[0][2]][..], &["transfer", "best"], &["check-hash"]] {
+    let dir = tempfile::tempdir().unwrap();
+    let backup = dir.path().join("backup");
+    for command in [
+        &["remove", &peers[0][2]][..],
+        &["transfer", "best"],
+        &["check-hash"],
+        &["backup", backup.to_str().unwrap()],
+        &["sql", "--write", "DELETE FROM notes"],
+    ] {
         let (exit, out, err) = Admin { peers: peers.concat().join(",") }.run(command);
         let text = out + &err;
         assert!(exit == 1 && text.contains("belong to different groups"), "{command:?}: {text}");

@@ -180,9 +180,9 @@ pub enum Reason {
     )]
     CopyOfRunningMember(PeerId),
     #[error(
-        "{0} has an initial configuration of only itself, so it would create a second group after \
-         the loss of its disk. Before you add a voter, restart it with `seeds` in the place of \
-         `initial_conf`"
+        "{0} has created or restored its group alone, and would create a second one after the \
+         loss of its disk. Before you add a voter, restart it with `seeds`, and without \
+         `initial_conf` or `recover_from`"
     )]
     LoneFounder(PeerId),
 

@@ -208,7 +208,7 @@ impl CliService {
     /// The first members are the nodes in `conf`, their seeds, and the seeds of those. Any other
     /// node then joins by itself. The call waits up to 20 s for all of them to be up. It
     /// also waits until each has run for an election timeout, `max_election_delay_ms` and 1.5 s
-    /// (3.5 s by default), in which the members of an existing group would have contacted it.
+    /// (2.7 s by default), in which the members of an existing group would have contacted it.
     ///
     /// # Errors
     /// - [`Error::Rejected`] with `EEXISTS` if one of these nodes has the group or knows that it

@@ -304,8 +304,9 @@ impl RaftGroupBuilder {
     /// logs that nothing was restored. So does any restored member whose backup has been deleted.
     /// The start fails if the directory holds other data of this group.
     ///
-    /// Remove this call once the new group has started: if all members lost their disks, they would
-    /// otherwise restore the backup again.
+    /// Remove this call once the new group has started. If all restored members lost their disks,
+    /// they would otherwise create a second group from the backup. An `App` or a `StoredApp` that is
+    /// restored alone therefore adds no voter until then.
     #[cfg(feature = "wal")]
     pub fn recover_from(mut self, snapshot: impl Into<std::path::PathBuf>) -> Self {
         self.recover_from = Some(snapshot.into());
@@ -589,6 +590,7 @@ impl RaftGroupBuilder {
         let runtime = self.resolve_runtime()?;
         let id = NodeId::new(self.group.clone()?, self.me.clone()?);
         let (initial_conf, seeds) = self.resolve_members(&id)?;
+        let waits_for_init = seeds.is_some() && !self.is_restoring();
         let listen = self.listen.transpose()?;
         let options = with_runtime_options(self.options, &runtime.inner().options)?;
 
@@ -612,7 +614,7 @@ impl RaftGroupBuilder {
             listen: if net.is_in_memory() { None } else { listen },
             id,
             initial_conf,
-            is_bootstrap_requested: self.is_bootstrap_requested || seeds.is_some(),
+            is_bootstrap_requested: self.is_bootstrap_requested || waits_for_init,
             seeds,
             options,
             app_version: self.app_version,

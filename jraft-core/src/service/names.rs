@@ -8,8 +8,8 @@ use jraft_spi::Endpoint;
 use super::UserClient;
 
 /// Advice for an operator whose name has led to too few processes.
-pub const HEADLESS_ADVICE: &str = "A load balancer is no seed, because it hides the processes: \
-    use a headless name, which resolves to the address of each one";
+pub const HEADLESS_ADVICE: &str = "Check that number. A load balancer is no seed, because it \
+    hides the processes: use a headless name, which resolves to the address of each one";
 
 /// Looks up `name`, and calls `ask` for each of its addresses. Returns at least one result.
 ///

@@ -274,8 +274,12 @@ impl<'a> Subject<'a> {
         let address = member.endpoint();
         let listing = self.inventory.processes.get(address);
         // Only the leader can assess a process that cannot list its groups.
-        (listing.unwrap_or(&Listing::Listed { hidden: 0 }).explain_absence(address))
-            .or_else(|| self.problem_seen_by_leader(member))
+        let absence = listing.unwrap_or(&Listing::Listed { hidden: 0 }).explain_absence(address);
+        // The advice for a process that is down assumes a voter.
+        let is_learner = self.view.status.conf.is_learner(member);
+        let advice = is_learner.then_some("it is a learner: if it is gone, run `remove-learner`");
+        let absence = absence.map(|finding| finding.details(advice));
+        absence.or_else(|| self.problem_seen_by_leader(member))
     }
 
     fn problem_of_node(&self, node: &NodeReport) -> Option<Finding> {

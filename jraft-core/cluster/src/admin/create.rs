@@ -1,6 +1,6 @@
 //! Creates a cluster, and chooses the first replicas of groups.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use jraft_core::env::BoxFuture;
@@ -24,8 +24,8 @@ use crate::sync::random_id;
 pub struct InitOptions {
     /// The settings of the new cluster.
     pub settings: Settings,
-    /// The number of machines that must be up. Default: the number of replicas. Required if a seed
-    /// is a DNS name of several machines, of which DNS may list only some at first.
+    /// The number of machines that must be up. Default: the number of replicas. If a seed is a DNS
+    /// name of several machines, DNS may list only some at first, so this must be their number.
     pub min_machines: Option<usize>,
 }
 
@@ -106,7 +106,7 @@ impl Admin {
         };
         placement.validate()?;
 
-        let reports = self.retry(|| self.waiting_machines(options)).await?;
+        let reports = self.retry(|| self.waiting_machines(options)).await??;
         placement.name.clone_from(&reports[0].name);
         let common_version = reports.iter().map(|report| report.app_version).min();
         placement.app_versions.allowed = common_version.expect("at least one machine is needed");
@@ -124,7 +124,8 @@ impl Admin {
         Ok(placement)
     }
 
-    async fn waiting_machines(&self, options: InitOptions) -> Result<Vec<Arc<Report>>> {
+    /// Returns the machines once all are up. The inner error is one that no retry would remove.
+    async fn waiting_machines(&self, options: InitOptions) -> Result<Result<Vec<Arc<Report>>>> {
         self.directory.refresh().await;
         if self.directory.version().is_some() {
             return Err(Error::Exists);
@@ -142,17 +143,15 @@ impl Admin {
             }
         }
 
-        let is_open = |(name, report): &(&Endpoint, &Result<Arc<Report>>)| {
-            report.as_ref().is_ok_and(|report| may_hide_processes(name, &report.address))
-                && machines.iter().any(|machine| machine.peers.contains(*name))
-        };
-        let open_name = reports.iter().find(is_open).map(|(name, _)| name);
-        if let Some(name) = open_name.filter(|_| options.min_machines.is_none()) {
+        let open_name = open_name(&reports);
+        if let Some(name) = open_name
+            && options.min_machines.is_none_or(|stated| machines.len() > stated)
+        {
             let message = format!(
                 "{name} is not the own address of the machine that responds there, so further ones \
-                 may be missing. State how many there are, as in `--machines 3`"
+                 may be missing. State how many there are in all, as in `--machines 3`"
             );
-            return Err(Error::InvalidInput(message.into()));
+            return Ok(Err(Error::InvalidInput(message.into())));
         }
 
         let needed = options.min_machines.unwrap_or(options.settings.replicas).max(1);
@@ -169,7 +168,7 @@ impl Admin {
             "only {} of {needed} machines are up{advice}",
             machines.len()
         );
-        Ok(machines)
+        Ok(Ok(machines))
     }
 
     /// Gives replicas to `groups`, which must be missing, on the machines that have responded.
@@ -228,4 +227,14 @@ fn choose_first_leader(
         (bad_disk.contains(*machine), groups)
     });
     best.cloned()
+}
+
+/// Returns a seed of some machine that DNS may resolve only in part.
+fn open_name(reports: &BTreeMap<Endpoint, Result<Arc<Report>>>) -> Option<&Endpoint> {
+    let is_seed = |name| reports.values().flatten().any(|machine| machine.peers.contains(name));
+    let mut responses =
+        reports.iter().filter_map(|(name, report)| Some((name, report.as_ref().ok()?)));
+    let open = responses
+        .find(|(name, report)| may_hide_processes(name, &report.address) && is_seed(*name));
+    open.map(|(name, _)| name)
 }

@@ -165,8 +165,8 @@ impl Directory {
         {
             let message = format!(
                 "this machine has no data, and has seen two clusters with its name: one has \
-                 {first}, and the other {second}. It enters neither. See \
-                 docs/tasks/members.md#two-groups"
+                 {first}, and the other {second}. It enters neither. Remove the other cluster's \
+                 address, and then restart this process. See docs/tasks/members.md#two-groups"
             );
             return Err(Error::OtherCluster(message.into()));
         }

@@ -117,7 +117,7 @@ impl NodeState {
             if let Some(owner) = self.directory_owner(me, self.data.incarnation) {
                 return Some(format!(
                     "node is excluded from the quorum because it has the data directory of \
-                     {owner}"
+                     {owner}; see docs/tasks/members.md#swapped-addresses"
                 ));
             }
             "node lost its data and is excluded from the quorum until the leader readmits it"

@@ -83,7 +83,7 @@ pub struct JoinRequest {
     pub last_log: LogId,
     /// See [`Seeds::joins_as_learner`].
     pub joins_as_learner: bool,
-    /// Whether it has started without data to become a voter, and is not one yet. The leader
+    /// Whether it has joined as a new member to become a voter, and is not one yet. The leader
     /// promotes no other learner, because an operator may have chosen that role.
     #[serde(default)]
     pub seeks_vote: bool,
@@ -108,6 +108,8 @@ pub enum JoinDecision {
 pub enum JoinProgress {
     /// The surveys of a node without data show only this history, or else none or several.
     Found(Option<u64>),
+    /// The group does not list this node, which has no data and is about to ask for a vote.
+    Unlisted,
     /// The leader has confirmed the membership, but may not have made this node a voter yet.
     Added,
     /// The leader has confirmed the membership, and this node has the role that it asks for.
@@ -129,9 +131,7 @@ impl NodeState {
     /// Records the start of this node.
     pub(crate) fn start_joining(&mut self, now: MonoTime) {
         self.membership.started_at = now;
-        // The first term of a leader persists this, before any entry.
-        let is_new = self.membership.seeks_vote || !self.has_log();
-        self.membership.seeks_vote = is_new && self.has_seeds() && !self.joins_as_learner();
+        self.membership.seeks_vote &= self.has_seeds() && !self.joins_as_learner();
     }
 
     fn joins_as_learner(&self) -> bool {
@@ -202,8 +202,8 @@ impl NodeState {
             self.has_log() || self.data.lost_data || self.membership.confirmed_as.is_some();
         let me = has_been_member.then(|| self.me());
         // A rejected leader comes first, because only this report makes the next survey ask it.
-        let known = self.recently_rejected_leader(now).or(me).or(self.leader.as_ref());
-        known.or_else(|| self.recent_candidate_with_log(now))
+        let rejected = self.rejected_leaders(now).last().map(|(leader, _)| leader);
+        rejected.or(me).or(self.leader.as_ref()).or_else(|| self.recent_candidate_with_log(now))
     }
 
     /// Returns the request with which this node asks the leader about its membership.
@@ -347,6 +347,10 @@ impl NodeState {
     pub(crate) fn on_join_progress(&mut self, progress: JoinProgress, step: &mut Step) {
         match progress {
             JoinProgress::Found(history) => self.membership.found_history = history,
+            JoinProgress::Unlisted => {
+                self.membership.seeks_vote = true;
+                self.mark_membership_changed();
+            }
             JoinProgress::Failed(problem) => self.membership.join_problem = Some(problem),
             JoinProgress::Copy(original) => self.stop_as_copy(original, step),
             JoinProgress::Refused => {
@@ -376,7 +380,9 @@ impl NodeState {
 
     /// Returns why this node is still a learner, if it has joined to become a voter.
     pub(crate) fn promotion_warning(&self) -> Option<String> {
-        let is_waiting = self.membership.seeks_vote && self.conf.is_learner(self.me());
+        let is_waiting = self.membership.seeks_vote
+            && !self.membership.is_join_refused
+            && self.conf.is_learner(self.me());
         is_waiting.then(|| match &self.membership.join_problem {
             Some(problem) => format!("is still a learner: {problem}"),
             None => "is a learner until it has run for a minute, and then a voter".to_owned(),

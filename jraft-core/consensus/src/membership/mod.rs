@@ -37,6 +37,8 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::storage::{ForcedConfiguration, RaftMeta};
 use jraft_spi::{Configuration, ConfigurationEntry, PeerId};
 
+use self::own_group::RejectedLeader;
+
 /// The membership state of a node, apart from the active configuration.
 #[derive(Debug)]
 pub(super) struct MembershipState {
@@ -56,8 +58,8 @@ pub(super) struct MembershipState {
     pub(super) seeks_vote: bool,
     /// The only history that the surveys of a node without data have shown.
     found_history: Option<u64>,
-    /// The last leader that such a node has rejected, and when.
-    rejected_leader: Option<(PeerId, MonoTime)>,
+    /// The last leader of each history that such a node has rejected, the latest one last.
+    rejected_leaders: Vec<RejectedLeader>,
     /// See [`RaftMeta::copy_of`].
     pub(super) copy_of: Option<PeerId>,
 }
@@ -73,7 +75,7 @@ impl MembershipState {
             started_at: MonoTime::default(),
             seeks_vote: meta.seeks_vote,
             found_history: None,
-            rejected_leader: None,
+            rejected_leaders: Vec::new(),
             copy_of: meta.copy_of.clone(),
         }
     }

@@ -5,7 +5,7 @@
 //! A node without data has no history ID with which it could reject a leader. Another group with
 //! the same name may still list its address, and would repair it as that member. Such a node
 //! therefore follows only the history that its survey has found. It reports any other leader that
-//! calls, so that the next survey includes that leader's group.
+//! calls, which counts as a group that it has seen.
 //!
 //! # Another member's place
 //!
@@ -23,6 +23,16 @@ use crate::replication::deferred::Deferred;
 
 /// The number of election timeouts for which a rejected leader is reported.
 const REJECTED_LEADER_TIMEOUTS: u32 = 10;
+
+/// Two are enough to show a second group.
+const MAX_REJECTED_LEADERS: usize = 2;
+
+#[derive(Debug)]
+pub(super) struct RejectedLeader {
+    leader: PeerId,
+    history: HistoryId,
+    rejected_at: MonoTime,
+}
 
 impl NodeState {
     /// Returns whether this node has seeds, and no data that ties it to a group.
@@ -44,15 +54,22 @@ impl NodeState {
         if is_expected || !self.is_without_group() {
             return Ok(());
         }
-        self.membership.rejected_leader = Some((leader.clone(), now));
+        let rejected = &mut self.membership.rejected_leaders;
+        rejected.retain(|other| other.history != history && other.leader != *leader);
+        if rejected.len() == MAX_REJECTED_LEADERS {
+            rejected.remove(0);
+        }
+        rejected.push(RejectedLeader { leader: leader.clone(), history, rejected_at: now });
         Err(Reason::GroupNotFound(self.me().clone()))
     }
 
-    /// Returns the last leader that [`Self::check_leader_is_expected`] has recently rejected.
-    pub(super) fn recently_rejected_leader(&self, now: MonoTime) -> Option<&PeerId> {
-        let (leader, rejected_at) = self.membership.rejected_leader.as_ref()?;
+    /// Returns the leaders that this node has recently rejected for lack of a group, with their
+    /// histories. The latest one is last.
+    pub fn rejected_leaders(&self, now: MonoTime) -> impl Iterator<Item = (&PeerId, HistoryId)> {
         let max_age = self.timing().election_timeout * REJECTED_LEADER_TIMEOUTS;
-        (now.since(*rejected_at) < max_age).then_some(leader)
+        let rejected = self.membership.rejected_leaders.iter();
+        let recent = rejected.filter(move |rejected| now.since(rejected.rejected_at) < max_age);
+        recent.map(|rejected| (&rejected.leader, rejected.history))
     }
 
     /// Stops this node, once it has persisted that its directory is a copy of that of `original`.

@@ -299,6 +299,11 @@ mod tests {
     }
 
     #[test]
+    fn mixes_as_splitmix64_does() {
+        assert_eq!(mix(0x9e37_79b9_7f4a_7c15), 0xe220_a839_7b1d_cdaf);
+    }
+
+    #[test]
     fn accepts_only_same_history_or_child() {
         let (root, foreign, fork) = (HistoryId::new(1), HistoryId::new(9), at(5, 2));
         let id = |current, parent| HistoryId { current, parent, fork };

@@ -11,7 +11,7 @@
 //!    voter, it stops leading. It keeps its data, because it may have acknowledged writes.
 //!
 //! A member with [seeds](crate::membership::join) needs no rule, because it creates no group by
-//! itself.
+//! itself. The exception is one that is given a backup, whose seeds are its initial configuration.
 
 use std::time::Duration;
 
@@ -59,8 +59,8 @@ impl NodeState {
 
     /// Returns a warning if this node is a lone founder whose group has grown.
     pub(crate) fn grown_founder_warning(&self) -> Option<String> {
-        const WARNING: &str = "has an initial configuration of only itself, and would create a \
-                               second group after the loss of its disk: restart it with seeds";
+        const WARNING: &str = "would create a second group after the loss of its disk: restart it \
+                               with seeds, and without `initial_conf` or `recover_from`";
         (self.must_stay_alone() && !self.is_only_voter()).then(|| WARNING.to_owned())
     }
 

@@ -4,10 +4,12 @@
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{ConfigurationChange, RaftError, Status};
 
+use super::handovers::report;
 use super::membership::{conf, error_code};
 use super::net::{Packet, Payload};
 use super::support::{Group, peer};
 use crate::effect::TimerKind;
+use crate::membership::is_member;
 use crate::membership::join::{JoinDecision, JoinProgress, Seeds};
 use crate::reason::Reason;
 
@@ -67,6 +69,11 @@ impl Group {
     /// Makes the change that node 0 decides on for node `i`, and responds to that node.
     fn join(&mut self, i: usize) {
         self.find_group(i);
+        let request = self.state(i).join_request(self.now);
+        let is_listed = is_member(self.state(0).conf(), &peer(i));
+        if !is_listed && self.state(i).is_without_group() && !request.joins_as_learner {
+            self.report_join(i, JoinProgress::Unlisted);
+        }
         if let JoinDecision::Change(change) = self.decision(i).unwrap() {
             self.complete_change(0, &change);
         }
@@ -340,4 +347,58 @@ fn voter_that_operator_has_made_a_learner_stays_one() {
     run_for(&mut group, 61);
     assert_eq!(group.decision(3).unwrap(), JoinDecision::Member);
     assert_eq!(group.state(3).promotion_warning(), None);
+}
+
+#[test]
+fn empty_node_listens_for_as_long_as_a_campaign_may_take() {
+    let mut group = Group::waiting();
+    for (elapsed_ms, is_listening) in [(2699, true), (1, false), (1, false)] {
+        group.advance_ms(elapsed_ms);
+        assert_eq!(report(&group, 0).is_listening, is_listening);
+    }
+}
+
+#[test]
+fn init_is_refused_by_unlisted_node_and_by_any_former_member() {
+    let mut group = Group::waiting();
+    assert!(group.init(0, &[1, 2]).unwrap_err().to_string().contains("cannot create"));
+    group.report_join(0, JoinProgress::Added);
+    assert!(matches!(group.init(0, &[0]), Err(Reason::GroupExists(_))));
+
+    let mut without_seeds = Group::with_directory_ids_and_leader(3);
+    without_seeds.run_heartbeat_round(0);
+    without_seeds.restart(1);
+    assert_eq!(without_seeds.state(1).membership.confirmed_as, None);
+    assert!(matches!(without_seeds.init(1, &[1]), Err(Reason::GroupExists(_))));
+}
+
+#[test]
+fn member_is_not_confirmed_while_it_is_being_removed() {
+    let mut group = Group::created_with_seeds(3, /* seeds */ 3);
+    group.join(3);
+    group.crash(4);
+    let _response = group.change(0, &ConfigurationChange::replace(peer(2), peer(4)));
+    assert!(matches!(group.decision(2), Err(Reason::ChangeInProgress(_))));
+    for staying in [1, 3] {
+        assert_eq!(group.decision(staying).unwrap(), JoinDecision::Member);
+    }
+}
+
+#[test]
+fn new_voter_is_added_if_the_others_are_a_quorum_without_it() {
+    let mut group = Group::created(4);
+    group.crash(3);
+    run_for(&mut group, 2);
+    group.join(4);
+    assert_eq!(group.state(0).conf().conf.peers().len(), 5);
+}
+
+#[test]
+fn refusal_ends_when_leader_calls() {
+    let mut group = Group::created(3);
+    group.restart(1);
+    group.report_join(1, JoinProgress::Refused);
+    assert!(group.state(1).join_problem().is_some());
+    run_for(&mut group, 1);
+    assert_eq!(group.state(1).join_problem(), None);
 }

@@ -6,6 +6,7 @@
 //! set `JRAFT_RANDOM_SCHEDULES` to change how many.
 
 mod batches;
+mod change_guards;
 mod common_version;
 mod convergence;
 mod corrupt_database;
@@ -16,6 +17,7 @@ mod disk;
 mod diverged_state;
 mod early_campaign;
 mod effects;
+mod election_guards;
 mod elections;
 mod follower;
 mod forced_configuration;
@@ -42,6 +44,7 @@ mod priorities;
 mod random;
 mod reads;
 mod reconfiguration;
+mod recovery_guards;
 mod replay;
 mod replication;
 mod replicator_access;

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use jraft_spi::message::{AppendKind, RaftRequest, RaftResponse};
+use jraft_spi::message::{AppendEntriesResponse, AppendKind, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
 
 use super::support::{Call, Group, reply_to};
@@ -47,6 +47,19 @@ impl Packet {
     pub(super) const fn append_kind(&self) -> Option<AppendKind> {
         match &self.payload {
             Payload::Request(RaftRequest::AppendEntries(request)) => Some(request.kind),
+            _ => None,
+        }
+    }
+
+    /// Returns the response to AppendEntries that this packet carries, if it is from node `i`.
+    pub(super) const fn append_response_of(
+        &mut self,
+        i: usize,
+    ) -> Option<&mut AppendEntriesResponse> {
+        match &mut self.payload {
+            Payload::Response(Ok(RaftResponse::AppendEntries(response))) if self.from == i => {
+                Some(response)
+            }
             _ => None,
         }
     }

@@ -1,20 +1,15 @@
 //! A node with seeds enters no other group, and takes no other member's place.
 
-use jraft_spi::RaftError;
+use jraft_spi::message::AppendEntriesRequest;
+use jraft_spi::{HistoryId, RaftError};
 
-use super::support::{Group, peer};
-use crate::health::report::new_report;
+use super::handovers::report;
+use super::messages::append;
+use super::support::{Group, at, peer};
 use crate::membership::join::JoinProgress;
-use crate::node_status::NodeStatus;
 use crate::reason::Reason;
 
 impl Group {
-    fn known_member(&self, i: usize) -> Option<jraft_spi::PeerId> {
-        let mut report = new_report(NodeStatus::new("g".parse().unwrap(), peer(i)));
-        self.state(i).add_seeds_to_report(self.now, &mut report);
-        report.known_member
-    }
-
     /// Returns whether node `i` has entries after some heartbeats of node 0.
     fn is_repaired(&mut self, i: usize) -> bool {
         self.run_heartbeat_rounds(0, /* count */ 10, /* interval_ms */ 400);
@@ -46,10 +41,30 @@ fn rejected_leader_is_reported_and_prevents_init_for_a_while() {
     group.run_heartbeat_rounds(0, /* count */ 1, /* interval_ms */ 400);
     group.isolate(2);
     group.advance_ms(9999);
-    assert_eq!(group.known_member(2), Some(peer(0)));
+    assert_eq!(report(&group, 2).known_member, Some(peer(0)));
     assert!(matches!(group.init(2, &[2]), Err(Reason::GroupExists(_))));
     group.advance_ms(1);
-    assert_eq!(group.known_member(2), None);
+    assert_eq!(report(&group, 2).known_member, None);
+}
+
+#[test]
+fn last_leader_of_each_history_is_reported() {
+    let mut group = Group::created(3);
+    group.wipe(2);
+    let mut call = |leader, history| {
+        let request = append((leader, 2), /* term */ 1, at(0, 0), &[], /* committed */ 0);
+        group.append(AppendEntriesRequest { history_id: HistoryId::new(history), ..request });
+        let rejected = group.state(2).rejected_leaders(group.now);
+        rejected
+            .map(|(leader, id)| format!("{leader}={}", id.current))
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
+    assert_eq!(call(0, 1), "a:1=1");
+    assert_eq!(call(1, 2), "a:1=1 b:1=2");
+    assert_eq!(call(3, 1), "b:1=2 d:1=1");
+    assert_eq!(call(1, 3), "d:1=1 b:1=3");
+    assert_eq!(call(4, 4), "b:1=3 e:1=4");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use crate::node_status::Role;
 
 /// Creates a group whose members have these priorities and one log entry each. Priority 0 means
 /// that a member campaigns only as a last resort, and -1 that it ignores priorities.
-fn with_priorities(priorities: &[i32], options: NodeOptions) -> Group {
+pub(super) fn with_priorities(priorities: &[i32], options: NodeOptions) -> Group {
     let conf: Vec<String> = (priorities.iter().enumerate())
         .map(|(i, priority)| format!("{}:0:{priority}", peer(i))) // host:port:index:priority
         .collect();

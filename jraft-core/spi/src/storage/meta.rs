@@ -72,7 +72,7 @@ pub struct RaftMeta {
     /// node then does not take that member's place.
     #[doc(hidden)]
     pub copy_of: Option<PeerId>,
-    /// Whether the node has started without data to become a voter, and is not one yet.
+    /// Whether the node has joined as a new member to become a voter, and is not one yet.
     #[doc(hidden)]
     pub seeks_vote: bool,
     /// The history ID with which a restore has left the node. It identifies the backup, also after

@@ -5,7 +5,7 @@ use jraft_consensus::Rejection;
 use jraft_consensus::event::Event;
 use jraft_consensus::membership::join::{JoinDecision, JoinRequest};
 use jraft_consensus::node_state::NodeState;
-use jraft_spi::{Configuration, PeerId, Status};
+use jraft_spi::{Configuration, HistoryId, PeerId, Status};
 use serde::{Deserialize, Serialize};
 
 use super::handle::Node;
@@ -29,6 +29,14 @@ impl Node {
 
     pub(crate) fn is_without_group(&self) -> bool {
         self.inner().with_state(NodeState::is_without_group)
+    }
+
+    /// See [`NodeState::rejected_leaders`].
+    pub(crate) fn rejected_leaders(&self) -> Vec<(PeerId, HistoryId)> {
+        let now = self.inner().env.clock.now();
+        self.inner().with_state(|state| {
+            state.rejected_leaders(now).map(|(leader, history)| (leader.clone(), history)).collect()
+        })
     }
 
     pub(crate) fn copy_of(&self) -> Option<PeerId> {

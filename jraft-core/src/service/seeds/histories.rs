@@ -23,8 +23,15 @@ struct SeenNode {
 }
 
 impl SeenHistories {
-    /// Records the nodes of a survey.
-    pub(super) fn update(&mut self, nodes: &BTreeMap<PeerId, NodeReport>) {
+    /// Records the nodes of a survey, and the leaders that have called this process.
+    pub(super) fn update(
+        &mut self,
+        nodes: &BTreeMap<PeerId, NodeReport>,
+        callers: Vec<(PeerId, HistoryId)>,
+    ) {
+        for (peer, history) in callers {
+            self.insert(peer, SeenNode { history, is_removed: false });
+        }
         for (peer, node) in nodes {
             // If a node was seen before and after a recovery, the absent ones were lost in it.
             let parent = node.latest_history_id.parent;
@@ -33,10 +40,14 @@ impl SeenHistories {
             }
         }
         for (peer, node) in nodes.iter().filter(|(_, node)| node.latest_history_id.latest() != 0) {
-            let history = node.latest_history_id;
-            if self.0.len() < MAX_NODES || self.0.values().all(|seen| seen.history != history) {
-                self.0.insert(peer.clone(), SeenNode { history, is_removed: node.removed });
-            }
+            let seen = SeenNode { history: node.latest_history_id, is_removed: node.removed };
+            self.insert(peer.clone(), seen);
+        }
+    }
+
+    fn insert(&mut self, peer: PeerId, node: SeenNode) {
+        if self.0.len() < MAX_NODES || self.0.values().all(|seen| seen.history != node.history) {
+            self.0.insert(peer, node);
         }
     }
 
@@ -84,7 +95,7 @@ mod tests {
             node.removed = host == "r";
             (peer, node)
         };
-        seen.update(&nodes.iter().map(report).collect());
+        seen.update(&nodes.iter().map(report).collect(), /* callers */ Vec::new());
         seen.only_history().map_err(|[first, second]| format!("{first} {second}"))
     }
 

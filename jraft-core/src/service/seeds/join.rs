@@ -8,9 +8,10 @@ use jraft_consensus::membership::join::{JoinProgress, JoinRequest, REFUSED};
 use jraft_spi::env::MonoTime;
 use jraft_spi::{PeerId, RaftError, Status};
 
+use super::copies::{Copies, MOVE_DELAY, explain_refused_copy, running_original};
 use super::histories::SeenHistories;
 use super::processors::{Addressed, JOIN_RPC};
-use super::survey::{Survey, has_log, is_copy_of};
+use super::survey::{Survey, has_log};
 use crate::node::{JoinResponse, Node};
 use crate::service::admin::query;
 use crate::service::{Runtime, UserClient};
@@ -36,12 +37,21 @@ pub(in crate::service) fn spawn(node: Node, runtime: &Runtime) {
     if !node.has_seeds() {
         return;
     }
-    let client = runtime.user_client();
+    if let Some(original) = node.copy_of() {
+        runtime.inner().copies.insert(node.join_request().incarnation, original);
+    }
+    let runtime = runtime.clone();
     let env = node.inner().env.clone();
-    let next_log_at = env.clock.now() + FIRST_LOG_DELAY;
+    let started_at = env.clock.now();
     env.spawn_on_loop("join", async move {
-        let joiner =
-            Joiner { node: &node, client, next_log_at, histories: SeenHistories::default() };
+        let joiner = Joiner {
+            node: &node,
+            client: runtime.user_client(),
+            copies: &runtime.inner().copies,
+            started_at,
+            next_log_at: started_at + FIRST_LOG_DELAY,
+            histories: SeenHistories::default(),
+        };
         tokio::select! {
             biased;
             _ = node.inner().stopped() => {}
@@ -73,6 +83,8 @@ enum Failure {
 struct Joiner<'a> {
     node: &'a Node,
     client: UserClient,
+    copies: &'a Copies,
+    started_at: MonoTime,
     next_log_at: MonoTime,
     histories: SeenHistories,
 }
@@ -127,6 +139,7 @@ impl Joiner<'_> {
         let own = self.node.report();
         let survey = Survey::around(&self.client, own.clone()).await;
         if let Some(original) = running_original(&survey, &own) {
+            self.copies.insert(own.incarnation, original.clone());
             return Err(Failure::Copy(original.clone()));
         }
         self.check_one_group(&survey)?;
@@ -135,7 +148,7 @@ impl Joiner<'_> {
         let leader = leaders.max_by_key(|node| (!node.is_in_other_history(&own), node.status.term));
         let me = &own.status.id;
         let is_listed = leader.is_some_and(|leader| leader.status.members().any(|peer| peer == me));
-        if let Some(original) = self.node.copy_of().filter(|_| !is_listed) {
+        if let Some(original) = self.copies.original_of(own.incarnation).filter(|_| !is_listed) {
             return Err(Failure::Retry(explain_refused_copy(&original, me)));
         }
         let Some(leader) = leader else {
@@ -143,6 +156,10 @@ impl Joiner<'_> {
         };
         if let Some(alias) = listed_alias(&survey, leader, &own, &request) {
             return Err(Failure::Alias(alias.clone()));
+        }
+
+        if !is_listed {
+            self.prepare_change(&request)?;
         }
 
         // The response does not state the role, so the next survey must show it.
@@ -154,18 +171,31 @@ impl Joiner<'_> {
         })
     }
 
+    /// Fails if this node must do something else before it asks to be listed.
+    fn prepare_change(&self, request: &JoinRequest) -> Result<(), Failure> {
+        let is_new = self.node.is_without_group();
+        // A learner that has only lost its disk is listed, and so never asks for a vote.
+        if is_new && !request.joins_as_learner && !request.seeks_vote {
+            self.send(JoinProgress::Unlisted);
+        } else if is_new || self.node.inner().env.clock.now() >= self.started_at + MOVE_DELAY {
+            return Ok(());
+        }
+        Err(Failure::Retry("about to join".to_owned()))
+    }
+
     /// Tells a node without data which leaders it may follow. Fails if it has seen two groups.
     fn check_one_group(&mut self, survey: &Survey) -> Result<(), Failure> {
         if !self.node.is_without_group() {
             return Ok(());
         }
-        self.histories.update(&survey.nodes);
+        self.histories.update(&survey.nodes, self.node.rejected_leaders());
         let history = self.histories.only_history();
         self.send(JoinProgress::Found(history.unwrap_or_default()));
         history.map(drop).map_err(|[first, second]| {
             Failure::Retry(format!(
                 "this node has no data, and has seen two groups with its name: one has {first}, \
-                 and the other {second}. It enters neither. See docs/tasks/members.md#two-groups"
+                 and the other {second}. It enters neither. Remove the other group's address, and \
+                 then restart this process. See docs/tasks/members.md#two-groups"
             ))
         })
     }
@@ -196,29 +226,6 @@ impl Joiner<'_> {
     fn send(&self, progress: JoinProgress) {
         self.node.inner().inbox.send(Event::Join(progress));
     }
-}
-
-/// Returns the running member of whose directory the node `own` has a copy. Of two copies, the
-/// member is the one that the newest configuration lists.
-fn running_original<'a>(survey: &'a Survey, own: &NodeReport) -> Option<&'a PeerId> {
-    let same_history = survey.nodes.values().filter(|node| !node.is_in_other_history(own));
-    let newest = same_history.max_by_key(|node| node.status.last_log)?;
-    let is_listed = |node: &NodeReport| {
-        let id = &node.status.id;
-        let recorded = newest.recorded_incarnations.get(id);
-        newest.status.members().any(|member| member == id)
-            && recorded.is_none_or(|recorded| *recorded == node.incarnation)
-    };
-    let original = survey.nodes.values().find(|node| is_copy_of(node, own) && is_listed(node))?;
-    (!is_listed(own)).then_some(&original.status.id)
-}
-
-fn explain_refused_copy(original: &PeerId, me: &PeerId) -> String {
-    format!(
-        "this node has a copy of the data directory of {original}, and has seen that member \
-         running. To add a member, start it with an empty directory. If {original} has stopped \
-         for good and this copy is to take its place, run `jraft-admin replace {original} {me}`"
-    )
 }
 
 /// Returns a member whose address is another name of the new node `own`. One process would
