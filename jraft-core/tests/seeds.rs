@@ -139,26 +139,6 @@ fn stale_seed_of_another_member_does_not_lead_to_other_group() {
 }
 
 #[test]
-fn empty_node_that_two_groups_call_enters_neither() {
-    in_virtual_time(async {
-        let (production, _) = create().await;
-        let staging = builder("g", "s:1", &SimDisk::new(9)).seeds("s:1");
-        let staging = staging.start_app(Counter::default()).await.unwrap();
-        staging.init().await.unwrap();
-        for leader in production.iter().chain([&staging]).filter(|group| group.node().is_leader()) {
-            leader.node().add_learners(vec!["d:1".parse().unwrap()]).await.unwrap();
-        }
-
-        // Its seed does not respond, so both groups call before the first survey ends.
-        let silent = builder("g", "d:1", &SimDisk::new(4)).seeds("x:1");
-        let empty = silent.start_app(Counter::default()).await.unwrap();
-        sleep_ms(20_000).await;
-        let is_refused = empty.node().report().failed_checks[&Check::Member].contains("two groups");
-        assert!(is_refused, "{:?}", empty.node().report());
-    });
-}
-
-#[test]
 fn learner_that_loses_its_disk_stays_one() {
     in_virtual_time(async {
         let (members, _) = create().await;

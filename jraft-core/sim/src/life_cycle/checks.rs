@@ -34,7 +34,8 @@ impl Writes {
     /// Checks what a read has `found`, given the numbers that were `acknowledged` before it began.
     pub(super) fn check_read(&mut self, acknowledged: &BTreeSet<u32>, found: &BTreeSet<u32>) {
         if let Some(number) = found.iter().find(|number| *number % 2 != self.last_number % 2) {
-            self.violation.get_or_insert(format!("own_group: {number} is in the wrong group"));
+            let violation = format!("own_group: {number} is in the wrong group");
+            self.violation.get_or_insert(violation);
         }
         if let Some(number) = acknowledged.difference(found).next() {
             let violation = format!("linearizability: the acknowledged number {number} is lost");

@@ -110,6 +110,13 @@ mod tests {
     }
 
     #[test]
+    fn leader_that_has_only_called_counts_as_seen() {
+        let seen = &mut SeenHistories::default();
+        seen.update(&BTreeMap::new(), vec![("a:1".parse().unwrap(), HistoryId::new(5))]);
+        assert_eq!(see(seen, &[("s", 7, 0)]), Err("s:1 a:1".to_owned()));
+    }
+
+    #[test]
     fn restored_copy_of_group_is_second_group() {
         for staging in [("s", 0, 5), ("s", 7, 5)] {
             assert!(see(&mut SeenHistories::default(), &[("a", 5, 0), staging]).is_err());

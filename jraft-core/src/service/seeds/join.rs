@@ -173,7 +173,7 @@ impl Joiner<'_> {
 
     /// Fails if this node must do something else before it asks to be listed.
     fn prepare_change(&self, request: &JoinRequest) -> Result<(), Failure> {
-        let is_new = self.node.is_without_group();
+        let is_new = request.confirmed_as.is_none();
         // A learner that has only lost its disk is listed, and so never asks for a vote.
         if is_new && !request.joins_as_learner && !request.seeks_vote {
             self.send(JoinProgress::Unlisted);
