@@ -305,8 +305,8 @@ impl RaftGroupBuilder {
     /// The start fails if the directory holds other data of this group.
     ///
     /// Remove this call once the new group has started. If all restored members lost their disks,
-    /// they would otherwise create a second group from the backup. An `App` or a `StoredApp` that is
-    /// restored alone therefore adds no voter until then.
+    /// they would otherwise create a second group from the backup. An `App` or a `StoredApp` that
+    /// is restored alone therefore adds no voter until then.
     #[cfg(feature = "wal")]
     pub fn recover_from(mut self, snapshot: impl Into<std::path::PathBuf>) -> Self {
         self.recover_from = Some(snapshot.into());

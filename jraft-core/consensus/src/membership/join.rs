@@ -108,7 +108,7 @@ pub enum JoinDecision {
 pub enum JoinProgress {
     /// The surveys of a node without data show only this history, or else none or several.
     Found(Option<u64>),
-    /// The group does not list this node, which has never been a member, and is about to ask for a vote.
+    /// This node has never been a member, and is about to ask for a vote.
     Unlisted,
     /// The leader has confirmed the membership, but may not have made this node a voter yet.
     Added,

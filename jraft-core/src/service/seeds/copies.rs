@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jraft_consensus::NodeReport;
-use jraft_spi::PeerId;
+use jraft_spi::{Endpoint, PeerId};
 
 use super::survey::{Survey, is_copy_of};
 use crate::sync::Mutex;
@@ -15,17 +15,18 @@ use crate::sync::Mutex;
 /// How long a node that has moved waits for the other groups of its directory to start.
 pub(super) const MOVE_DELAY: Duration = Duration::from_secs(1);
 
-/// The original of each directory of a runtime that is known to be a copy, by its incarnation.
+/// The original of each directory of a runtime that is known to be a copy, by the address that its
+/// groups share.
 #[derive(Default)]
-pub(in crate::service) struct Copies(Mutex<BTreeMap<u64, PeerId>>);
+pub(in crate::service) struct Copies(Mutex<BTreeMap<Endpoint, PeerId>>);
 
 impl Copies {
-    pub(super) fn insert(&self, incarnation: u64, original: PeerId) {
-        self.0.lock().insert(incarnation, original);
+    pub(super) fn insert(&self, copy: &PeerId, original: PeerId) {
+        self.0.lock().insert(copy.endpoint().clone(), original);
     }
 
-    pub(super) fn original_of(&self, incarnation: u64) -> Option<PeerId> {
-        self.0.lock().get(&incarnation).cloned()
+    pub(super) fn original_of(&self, copy: &PeerId) -> Option<PeerId> {
+        self.0.lock().get(copy.endpoint()).cloned()
     }
 }
 

@@ -38,7 +38,7 @@ pub(in crate::service) fn spawn(node: Node, runtime: &Runtime) {
         return;
     }
     if let Some(original) = node.copy_of() {
-        runtime.inner().copies.insert(node.join_request().incarnation, original);
+        runtime.inner().copies.insert(node.id(), original);
     }
     let runtime = runtime.clone();
     let env = node.inner().env.clone();
@@ -139,7 +139,7 @@ impl Joiner<'_> {
         let own = self.node.report();
         let survey = Survey::around(&self.client, own.clone()).await;
         if let Some(original) = running_original(&survey, &own) {
-            self.copies.insert(own.incarnation, original.clone());
+            self.copies.insert(&own.status.id, original.clone());
             return Err(Failure::Copy(original.clone()));
         }
         self.check_one_group(&survey)?;
@@ -148,7 +148,8 @@ impl Joiner<'_> {
         let leader = leaders.max_by_key(|node| (!node.is_in_other_history(&own), node.status.term));
         let me = &own.status.id;
         let is_listed = leader.is_some_and(|leader| leader.status.members().any(|peer| peer == me));
-        if let Some(original) = self.copies.original_of(own.incarnation).filter(|_| !is_listed) {
+        let would_move = !is_listed && !self.node.is_without_group();
+        if let Some(original) = self.copies.original_of(me).filter(|_| would_move) {
             return Err(Failure::Retry(explain_refused_copy(&original, me)));
         }
         let Some(leader) = leader else {
