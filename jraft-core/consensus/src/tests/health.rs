@@ -316,7 +316,8 @@ fn check_names_owner_of_foreign_directory() {
     group.swap_directories(1, 2);
     group.start(1);
     let problems = group.problems(1);
-    assert!(problems[0].ends_with("has the data directory of c:1"), "{problems:?}");
+    let expected = "has the data directory of c:1; see docs/tasks/members.md#swapped-addresses";
+    assert!(problems[0].ends_with(expected), "{problems:?}");
 }
 
 /// After a restart of all members, a leader's commit index is 0 until its first entry commits.
