@@ -402,3 +402,12 @@ fn refusal_ends_when_leader_calls() {
     run_for(&mut group, 1);
     assert_eq!(group.state(1).join_problem(), None);
 }
+
+#[test]
+fn new_learner_stays_one_if_it_restarts_as_learner() {
+    let mut group = Group::created_with_seeds(3, /* seeds */ 3);
+    group.join(3);
+    group.members[3].seeds.as_mut().unwrap().joins_as_learner = true;
+    group.restart(3);
+    assert_eq!(group.state(3).promotion_warning(), None);
+}

@@ -60,6 +60,7 @@ fn last_leader_of_each_history_is_reported() {
             .collect::<Vec<_>>()
             .join(" ")
     };
+    assert_eq!(call(3, 1), "d:1=1");
     assert_eq!(call(0, 1), "a:1=1");
     assert_eq!(call(1, 2), "a:1=1 b:1=2");
     assert_eq!(call(3, 1), "b:1=2 d:1=1");
