@@ -98,8 +98,10 @@ fn watch_on_restarted_member_waits_for_replay() {
         let member = start().await.unwrap();
         assert_eq!(member.handle().propose(5).await.unwrap(), 5);
         member.shutdown().await.unwrap();
+        // A shutdown saves a snapshot, so only a later write is left to replay.
+        assert_eq!(leader.handle().propose(2).await.unwrap(), 7);
         let member = start().await.unwrap();
-        assert_eq!(current_value(&member).await, Ok(5));
+        assert_eq!(current_value(&member).await, Ok(7));
         drop(leader);
         faulty.runtime.shutdown().await.unwrap();
     });
