@@ -184,7 +184,7 @@ impl Joiner<'_> {
         Err(Failure::Retry("about to join".to_owned()))
     }
 
-    /// Tells a node without data which leaders it may follow. Fails if it has seen two groups.
+    /// Sets which leaders a node without data may follow. Fails if it has seen two groups.
     fn check_one_group(&mut self, survey: &Survey) -> Result<(), Failure> {
         if !self.node.is_without_group() {
             return Ok(());
