@@ -6,8 +6,9 @@ use jraft_core::NodeOptions;
 use super::Plan;
 
 /// The thresholds that concern any plan, each with values that a small run reaches. The first three
-/// are settings of the runtime, and the others are constants of the library.
-pub(super) const THRESHOLDS: [(&str, &[u64]); 25] = [
+/// are settings of the runtime, and the others are constants of the library. Add a new one at the
+/// end, so that a seed keeps its values for the others.
+pub(super) const THRESHOLDS: [(&str, &[u64]); 26] = [
     ("log_memory_bytes", &[16_000, 64_000]),
     ("snapshot_transfers", &[1, 4]),
     ("snapshot_bytes_per_sec", &[50_000]),
@@ -34,6 +35,7 @@ pub(super) const THRESHOLDS: [(&str, &[u64]); 25] = [
     ("steps_per_iteration", &[2]),
     ("sync_bytes", &[2_000]),
     ("wal_batch_bytes", &[2_000]),
+    ("kept_term_ids", &[1, 2]),
 ];
 
 /// The thresholds that limit a round of a leader that evaluates commands.
