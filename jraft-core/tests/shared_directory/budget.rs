@@ -197,6 +197,29 @@ fn stalled_state_machine_causes_backpressure() {
 }
 
 #[test]
+fn leader_that_does_not_compact_hands_over() {
+    in_virtual_time(async {
+        let (net, (_sender, release)) = (PipeNet::new(), watch::channel(()));
+        let [a, b] = [(("a:1", "a:1,b:1"), 1), (("b:1", "a:1,b:1"), 2)].map(|(addresses, seed)| {
+            Host::new(addresses, SimDisk::new(seed), &net, &blocking_runtime())
+                .with_options(limit_to_8_mib)
+        });
+        let _other = a.builder("other").initial_conf("a:1").start(ByteCount::default()).await;
+        let machine = Blocking { blocked: Blocked::Save, release, has_applied: false };
+        let first = a.builder("g").start(machine).await.unwrap();
+        let second = b.start("g").await;
+        if leader(&[&first, &second]).await.node().id() != first.node().id() {
+            let successor = Some(first.node().id().clone());
+            second.node().transfer_leadership(successor, TEST_TIMEOUT).await.unwrap();
+        }
+
+        assert!((8..=MAX_LOG_MIB).contains(&write_steadily(&first, 30).await));
+        assert!(first.node().is_leader(), "it must first wait for its own snapshot");
+        wait_until(|| second.node().is_leader()).await;
+    });
+}
+
+#[test]
 fn follower_that_does_not_compact_rejects_entries() {
     in_virtual_time(async {
         let (net, (sender, release)) = (PipeNet::new(), watch::channel(()));
