@@ -254,29 +254,52 @@ impl NodeState {
         let is_old_learner = |old: &PeerId| old != peer && self.conf.is_learner(old);
         let old_learner = request.confirmed_as.clone().filter(is_old_learner);
         let old_address = self.directory_owner(peer, *incarnation).or(old_learner);
-        let change = match old_address {
-            _ if is_member(&self.conf, peer) => {
-                self.check_listed_member(request, old_address)?;
-                if !(request.seeks_vote && self.conf.is_learner(peer) && self.may_vote(request)) {
-                    return Ok(JoinDecision::Member);
-                }
-                self.check_quorum_without_new_voter(now)?;
-                ConfigurationChange::promote(peer.clone())
-            }
-            Some(old) if self.is_alive(&old, now) => return Err(Reason::OldAddressResponds(old)),
-            Some(old) => self.replacement(old, peer.clone()),
-            None if self.has_been_member(request) => return Ok(JoinDecision::Removed),
-            None if !self.may_vote(request) => ConfigurationChange::add_learners([peer.clone()]),
-            None => {
-                self.check_quorum_without_new_voter(now)?;
-                ConfigurationChange::add_peers([peer.clone()])
-            }
+        let decision = if is_member(&self.conf, peer) {
+            self.check_listed_member(request, old_address)?;
+            self.decide_promotion(request, now)?
+        } else {
+            self.decide_admission(request, old_address, now)?
         };
+        let JoinDecision::Change(change) = decision else { return Ok(decision) };
         if !self.has_seeds() {
             return Err(Reason::LeaderWithoutSeeds(self.me().clone()));
         }
         leadership.check_no_membership_change()?;
         Ok(JoinDecision::Change(change.only_if(self.conf.conf.clone())))
+    }
+
+    /// Decides about a sender that is a member.
+    fn decide_promotion(
+        &self,
+        request: &JoinRequest,
+        now: MonoTime,
+    ) -> Result<JoinDecision, Reason> {
+        if !(request.seeks_vote && self.conf.is_learner(&request.peer) && self.may_vote(request)) {
+            return Ok(JoinDecision::Member);
+        }
+        self.check_quorum_without_new_voter(now)?;
+        Ok(JoinDecision::Change(ConfigurationChange::promote(request.peer.clone())))
+    }
+
+    /// Decides about a sender whose address the configuration does not list. It may list its
+    /// directory at an `old_address`.
+    fn decide_admission(
+        &self,
+        request: &JoinRequest,
+        old_address: Option<PeerId>,
+        now: MonoTime,
+    ) -> Result<JoinDecision, Reason> {
+        let peer = request.peer.clone();
+        Ok(JoinDecision::Change(match old_address {
+            Some(old) if self.is_alive(&old, now) => return Err(Reason::OldAddressResponds(old)),
+            Some(old) => self.replacement(old, peer),
+            None if self.has_been_member(request) => return Ok(JoinDecision::Removed),
+            None if !self.may_vote(request) => ConfigurationChange::add_learners([peer]),
+            None => {
+                self.check_quorum_without_new_voter(now)?;
+                ConfigurationChange::add_peers([peer])
+            }
+        }))
     }
 
     /// Fails unless the sender, whose address the configuration lists, is that member and stays it.
@@ -385,7 +408,7 @@ impl NodeState {
             && self.conf.is_learner(self.me());
         is_waiting.then(|| match &self.membership.join_problem {
             Some(problem) => format!("is still a learner: {problem}"),
-            None => "is a learner until it has run for a minute, and then a voter".to_owned(),
+            None => format!("is a learner until it has run for {LEARNER_TIME:?}, and then a voter"),
         })
     }
 

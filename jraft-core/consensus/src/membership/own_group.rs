@@ -19,7 +19,6 @@ use jraft_spi::{HistoryId, PeerId};
 use crate::effect::Step;
 use crate::node_state::NodeState;
 use crate::reason::Reason;
-use crate::replication::deferred::Deferred;
 
 /// The number of election timeouts for which a rejected leader is reported.
 const REJECTED_LEADER_TIMEOUTS: u32 = 10;
@@ -75,9 +74,7 @@ impl NodeState {
     /// Stops this node, once it has persisted that its directory is a copy of that of `original`.
     pub(super) fn stop_as_copy(&mut self, original: PeerId, step: &mut Step) {
         self.membership.copy_of = Some(original.clone());
-        self.mark_meta_changed();
-        let failure = Deferred::Fail(Reason::CopyOfRunningMember(original).status());
-        self.defer_until_persisted(self.persist.writes.meta_write_id(), failure, step);
+        self.fail_once_persisted(&Reason::CopyOfRunningMember(original), step);
     }
 
     /// Returns the member beside which this directory has run as a copy, if it has.

@@ -14,7 +14,6 @@ use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
 use crate::node_status::Role;
 use crate::reason::Reason;
-use crate::replication::deferred::Deferred;
 
 impl NodeState {
     /// Rejects a request that conflicts with the entry at `index`. The node enters the
@@ -33,14 +32,10 @@ impl NodeState {
         );
         assert!(index <= self.log.last().index, "only an entry of this node can diverge");
         let divergence = LogDivergence { leader: leader.clone(), index };
-        self.mark_meta_changed();
         self.data.divergence = Some(divergence.clone());
-        self.defer_until_persisted(
-            self.persist.writes.meta_write_id(),
-            Deferred::Fail(Reason::CommittedConflict(divergence.clone()).status()),
-            step,
-        );
-        step.reject(reply, Reason::CommittedConflict(divergence));
+        let reason = Reason::CommittedConflict(divergence);
+        self.fail_once_persisted(&reason, step);
+        step.reject(reply, reason);
     }
 
     /// Forgets the divergence, because the operator has chosen this node's log. The caller must

@@ -180,6 +180,13 @@ impl NodeState {
         }
     }
 
+    /// Persists the metadata, in which the caller has recorded `reason`, and then stops this node.
+    pub(crate) fn fail_once_persisted(&mut self, reason: &Reason, step: &mut Step) {
+        self.mark_meta_changed();
+        let write_id = self.persist.writes.meta_write_id();
+        self.defer_until_persisted(write_id, Deferred::Fail(reason.status()), step);
+    }
+
     /// Handles the completion of all writes up to `write_id`.
     pub(crate) fn on_durable(&mut self, write_id: WriteId, step: &mut Step) {
         let meta_write_id = self.persist.writes.meta_write_id();
