@@ -184,7 +184,8 @@ fn refusal_of_one_group_covers_all_in_its_directory() {
         }
 
         sleep_ms(5000).await;
-        let copies = start_groups("d:1", &disk, &["h", "g"]).await;
+        // The group that has the record does not even start.
+        let copies = start_groups("d:1", &disk, &["h"]).await;
         sleep_ms(10_000).await;
         assert_eq!(processes[0][1].node().members().to_string(), SEEDS);
         wait_for_problem(&copies[0], "has a copy of the data directory of c:1").await;

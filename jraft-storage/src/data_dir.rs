@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 
+use bytes::Bytes;
 use jraft_spi::env::Env;
 use jraft_spi::storage::{LogEngine, LogUsage, OpenedLog, StorageError, SyncCallback};
 use jraft_spi::{GroupId, LogIndex};
@@ -184,6 +185,10 @@ impl LogEngine for DataDirEngine {
 
     fn groups(&mut self) -> Result<Vec<GroupId>, StorageError> {
         Ok(self.0.open_dir()?.wal.groups())
+    }
+
+    fn stored_meta(&self) -> Vec<Bytes> {
+        self.0.dir_if_open().map(|dir| dir.wal.stored_meta()).unwrap_or_default()
     }
 
     fn remove(&mut self, group: &GroupId) -> Result<(), StorageError> {

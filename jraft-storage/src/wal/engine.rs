@@ -269,6 +269,13 @@ impl Wal {
         self.shared.lock().groups.numbers.keys().cloned().collect()
     }
 
+    /// Returns the Raft metadata of the groups that have saved any.
+    pub(crate) fn stored_meta(&self) -> Vec<Bytes> {
+        let state = self.shared.lock();
+        let stored = state.groups.by_number.values().map(|group| &group.state.meta);
+        stored.filter(|meta| !meta.is_empty()).cloned().collect()
+    }
+
     /// Opens or creates a group, and repairs its log if it may be corrupt. A new group gets the
     /// Raft metadata `initial_meta`, which is empty for none.
     pub(crate) fn open_group(

@@ -223,6 +223,12 @@ pub trait LogEngine: Send + 'static {
         Ok(Vec::new())
     }
 
+    /// Returns the metadata of the stored groups, open or not, once a group has been opened.
+    #[doc(hidden)]
+    fn stored_meta(&self) -> Vec<Bytes> {
+        Vec::new()
+    }
+
     /// Removes the log and the metadata of `group`, whose [`LogStorage`] must have been dropped.
     /// The removal is durable when the next [`sync`](Self::sync) completes. Does nothing if the
     /// group does not exist.

@@ -39,8 +39,10 @@ impl Node {
         })
     }
 
+    /// Returns the member beside which this node's directory has run as a copy, in any group.
     pub(crate) fn copy_of(&self) -> Option<PeerId> {
-        self.inner().with_state(|state| state.copy_of().cloned())
+        let own = self.inner().with_state(|state| state.copy_of().cloned());
+        own.or_else(|| self.inner().storage.log.copy_of.lock().clone())
     }
 
     /// Returns whether this node cannot serve until it has joined.

@@ -73,7 +73,6 @@ pub(super) struct Inner {
     databases: databases::Databases,
     user_client: Mutex<Option<Arc<dyn RaftClientService>>>,
     pub(super) members: Arc<Members>,
-    pub(super) copies: super::seeds::copies::Copies,
     pub(super) repeats: Arc<Repeats>,
     metrics: MetricsLevel,
     monitoring: Mutex<monitoring::CustomMonitoring>,
@@ -297,7 +296,6 @@ impl RuntimeBuilder {
             #[cfg(feature = "wal")]
             databases: databases::Databases::default(),
             user_client: Mutex::new(None),
-            copies: Default::default(),
             members: Arc::default(),
             metrics: self.metrics,
             monitoring: Mutex::default(),

@@ -1,34 +1,9 @@
-//! Recognizes a copy of a data directory, and refuses all groups in it together.
-//!
-//! Each group persists its own refusal. A process exits at the first one, so other groups in the
-//! directory may have none, and would take the places of the original after a restart.
-
-use std::collections::BTreeMap;
-use std::time::Duration;
+//! Recognizes a copy of the data directory of a running member.
 
 use jraft_consensus::NodeReport;
-use jraft_spi::{Endpoint, PeerId};
+use jraft_spi::PeerId;
 
 use super::survey::{Survey, is_copy_of};
-use crate::sync::Mutex;
-
-/// How long a node that has moved waits for the other groups of its directory to start.
-pub(super) const MOVE_DELAY: Duration = Duration::from_secs(1);
-
-/// The original of each directory of a runtime that is known to be a copy, by the address that its
-/// groups share.
-#[derive(Default)]
-pub(in crate::service) struct Copies(Mutex<BTreeMap<Endpoint, PeerId>>);
-
-impl Copies {
-    pub(super) fn insert(&self, copy: &PeerId, original: PeerId) {
-        self.0.lock().insert(copy.endpoint().clone(), original);
-    }
-
-    pub(super) fn original_of(&self, copy: &PeerId) -> Option<PeerId> {
-        self.0.lock().get(copy.endpoint()).cloned()
-    }
-}
 
 /// Returns the running member of whose directory the node `own` has a copy. Of two copies, the
 /// member is the one that the newest configuration lists.

@@ -8,7 +8,7 @@ use jraft_consensus::membership::join::{JoinProgress, JoinRequest, REFUSED};
 use jraft_spi::env::MonoTime;
 use jraft_spi::{PeerId, RaftError, Status};
 
-use super::copies::{Copies, MOVE_DELAY, explain_refused_copy, running_original};
+use super::copies::{explain_refused_copy, running_original};
 use super::histories::SeenHistories;
 use super::processors::{Addressed, JOIN_RPC};
 use super::survey::{Survey, has_log};
@@ -37,19 +37,14 @@ pub(in crate::service) fn spawn(node: Node, runtime: &Runtime) {
     if !node.has_seeds() {
         return;
     }
-    if let Some(original) = node.copy_of() {
-        runtime.inner().copies.insert(node.id(), original);
-    }
     let runtime = runtime.clone();
     let env = node.inner().env.clone();
-    let started_at = env.clock.now();
+    let next_log_at = env.clock.now() + FIRST_LOG_DELAY;
     env.spawn_on_loop("join", async move {
         let joiner = Joiner {
             node: &node,
             client: runtime.user_client(),
-            copies: &runtime.inner().copies,
-            started_at,
-            next_log_at: started_at + FIRST_LOG_DELAY,
+            next_log_at,
             histories: SeenHistories::default(),
         };
         tokio::select! {
@@ -83,8 +78,6 @@ enum Failure {
 struct Joiner<'a> {
     node: &'a Node,
     client: UserClient,
-    copies: &'a Copies,
-    started_at: MonoTime,
     next_log_at: MonoTime,
     histories: SeenHistories,
 }
@@ -139,7 +132,6 @@ impl Joiner<'_> {
         let own = self.node.report();
         let survey = Survey::around(&self.client, own.clone()).await;
         if let Some(original) = running_original(&survey, &own) {
-            self.copies.insert(&own.status.id, original.clone());
             return Err(Failure::Copy(original.clone()));
         }
         self.check_one_group(&survey)?;
@@ -149,7 +141,7 @@ impl Joiner<'_> {
         let me = &own.status.id;
         let is_listed = leader.is_some_and(|leader| leader.status.members().any(|peer| peer == me));
         let would_move = !is_listed && !self.node.is_without_group();
-        if let Some(original) = self.copies.original_of(me).filter(|_| would_move) {
+        if let Some(original) = self.node.copy_of().filter(|_| would_move) {
             return Err(Failure::Retry(explain_refused_copy(&original, me)));
         }
         let Some(leader) = leader else {
@@ -159,8 +151,11 @@ impl Joiner<'_> {
             return Err(Failure::Alias(alias.clone()));
         }
 
-        if !is_listed {
-            self.prepare_change(&request)?;
+        // A learner that has only lost its disk is listed, and so never asks for a vote.
+        let is_new = !is_listed && request.confirmed_as.is_none();
+        if is_new && !request.joins_as_learner && !request.seeks_vote {
+            self.send(JoinProgress::Unlisted);
+            return Err(Failure::Retry("about to join".to_owned()));
         }
 
         // The response does not state the role, so the next survey must show it.
@@ -170,18 +165,6 @@ impl Joiner<'_> {
             JoinResponse::Member => Outcome::Added,
             JoinResponse::Removed => Outcome::Removed,
         })
-    }
-
-    /// Fails if this node must do something else before it asks to be listed.
-    fn prepare_change(&self, request: &JoinRequest) -> Result<(), Failure> {
-        let is_new = request.confirmed_as.is_none();
-        // A learner that has only lost its disk is listed, and so never asks for a vote.
-        if is_new && !request.joins_as_learner && !request.seeks_vote {
-            self.send(JoinProgress::Unlisted);
-        } else if is_new || self.node.inner().env.clock.now() >= self.started_at + MOVE_DELAY {
-            return Ok(());
-        }
-        Err(Failure::Retry("about to join".to_owned()))
     }
 
     /// Sets which leaders a node without data may follow. Fails if it has seen two groups.

@@ -5,7 +5,7 @@
 //! asks their leader for membership. `histories` keeps it out of another group, and `copies` out of
 //! another member's place. `processors` serves the two requests.
 
-pub(super) mod copies;
+mod copies;
 mod histories;
 pub(crate) mod init;
 pub(super) mod join;

@@ -21,7 +21,7 @@ use jraft_consensus::ids::WriteId;
 use jraft_consensus::log::LogBudget;
 use jraft_spi::env::Env;
 use jraft_spi::storage::{LogReader, RaftMeta, Recovered, StorageError};
-use jraft_spi::{GroupId, LogIndex};
+use jraft_spi::{GroupId, LogIndex, PeerId};
 use tokio::sync::oneshot;
 
 use super::log::metrics::LogCounters;
@@ -154,6 +154,9 @@ pub(crate) struct LogThread {
     /// The groups that the engine stores, for callers that must not wait for the disk. `None` until
     /// the first group has been opened.
     pub(crate) stored_groups: Mutex<Option<BTreeSet<GroupId>>>,
+    /// The [`RaftMeta::copy_of`] of any group of the engine, open or not. A process exits when its
+    /// first group has recorded that, so one record must count for all.
+    pub(crate) copy_of: Mutex<Option<PeerId>>,
 }
 
 impl LogThread {

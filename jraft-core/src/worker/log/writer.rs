@@ -319,6 +319,9 @@ impl LogWorker {
             Write::Meta(meta) => {
                 group.save_meta(meta)?;
                 self.unsynced.has_meta = true;
+                if meta.copy_of.is_some() {
+                    self.handle.copy_of.lock().clone_from(&meta.copy_of);
+                }
             }
             Write::Log(LogChange::Append(slice)) => {
                 group.storage.append(slice.entries())?;

@@ -21,7 +21,8 @@ impl LogWorker {
         self.check_closed(&open.group, advice)?;
         let OpenedLog { storage, reader, recovered, is_durable, .. } =
             self.engine.open(&open.group)?;
-        self.record_stored(&open.group);
+        self.list_stored_once();
+        self.handle.stored_groups.lock().get_or_insert_default().insert(open.group.clone());
         let meta = storage.load_meta()?.as_deref().map(RaftMeta::decode).transpose()?;
         sim_point!("group opened");
 
@@ -43,13 +44,18 @@ impl LogWorker {
         Ok(OpenedGroup { slot, reader, recovered, meta, is_durable })
     }
 
-    /// Adds `group` to the stored groups, which the first call lists.
-    fn record_stored(&mut self, group: &GroupId) {
-        let is_listed = self.handle.stored_groups.lock().is_some();
+    /// Publishes what the engine stores, after it has opened its first group.
+    fn list_stored_once(&mut self) {
+        if self.handle.stored_groups.lock().is_some() {
+            return;
+        }
         // The engine has just opened a group, so listing does not fail.
-        let others = if is_listed { Vec::new() } else { self.engine.groups().unwrap_or_default() };
-        let mut stored = self.handle.stored_groups.lock();
-        stored.get_or_insert_default().extend(others.into_iter().chain([group.clone()]));
+        let groups = self.engine.groups().unwrap_or_default();
+        *self.handle.stored_groups.lock() = Some(groups.into_iter().collect());
+        // Metadata that cannot be decoded fails the start of its own group.
+        let stored = self.engine.stored_meta();
+        let copy_of = stored.iter().find_map(|meta| RaftMeta::decode(meta).ok()?.copy_of);
+        *self.handle.copy_of.lock() = copy_of;
     }
 
     pub(super) fn remove(&mut self, group: &GroupId) -> Result<(), StorageError> {
