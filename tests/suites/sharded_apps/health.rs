@@ -4,6 +4,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -390,9 +391,10 @@ struct Site {
     waiting: Option<Starting>,
     zones: [&'static str; 5],
     /// The certificate, the key and the CA.
-    tls: Option<[std::path::PathBuf; 3]>,
+    tls: Option<[PathBuf; 3]>,
     /// Whether to compare the replicas before each check. Only the leader keeps the result.
     checks_hashes: bool,
+    admin_program: PathBuf,
     world: World,
     dir: TempDir,
 }
@@ -416,6 +418,8 @@ struct Faults {
 
 impl Site {
     fn new() -> Self {
+        // Running machines would take the CPU from the build of this program.
+        let admin_program = program("jraft-admin");
         let world = World::with_tcp();
         let mut addresses = world.addresses::<5>();
         addresses.sort_by_key(|address| address.parse::<Endpoint>().unwrap());
@@ -427,6 +431,7 @@ impl Site {
             zones: [""; 5],
             tls: None,
             checks_hashes: false,
+            admin_program,
             world,
             dir: tempfile::tempdir().unwrap(),
         }
@@ -515,7 +520,7 @@ impl Site {
 
     /// Runs `jraft-admin` with the address and the certificate in its environment.
     fn admin(&self, line: &str) -> (i32, String) {
-        let mut command = Command::new(program("jraft-admin"));
+        let mut command = Command::new(&self.admin_program);
         command.args(line.split(' ')).env("JRAFT_PEERS", &self.machines[0].address);
         command.envs(
             ["JRAFT_CERT", "JRAFT_KEY", "JRAFT_CA"].into_iter().zip(self.tls.iter().flatten()),
