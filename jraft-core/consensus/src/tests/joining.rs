@@ -297,7 +297,7 @@ fn new_member_is_learner_until_it_has_run_for_a_minute() {
     let mut group = Group::created_with_seeds(3, /* seeds */ 3);
     group.join(3);
     assert_eq!(group.members_of_leader(), "a:1,b:1,c:1,d:1/learner");
-    assert!(group.state(3).promotion_warning().unwrap().contains("for a minute"));
+    assert!(group.state(3).promotion_warning().unwrap().contains("has run for 60s"));
     run_for(&mut group, 40);
     group.restart(3);
     run_for(&mut group, 59);
