@@ -80,7 +80,9 @@ set_members() { members=$(seq -s ' ' "$1"); } # COUNT: for the network and `star
 
 # --- Network
 
-in_namespace() { nsenter --net="/run/netns/$1" "${@:2}"; } # NAMESPACE COMMAND ...
+# Unlike `ip netns exec`, this keeps no copy of the mounts, with which a disk could not be unmounted.
+exec_in_namespace() { exec nsenter --net="/run/netns/$1" "${@:2}"; } # NAMESPACE COMMAND ...
+in_namespace() { (exec_in_namespace "$@"); }
 create_namespace() { ip netns add "$1" && in_namespace "$1" ip link set lo up; }
 
 set_up_shared_host() { # puts all members on one loopback interface
@@ -295,7 +297,7 @@ run_load() { # CLIENTS SECONDS: generates load
 }
 # The timeout outlasts the faults, so that no outcome is unknown and the sums must be exact.
 start_load() { # CLIENTS [TIMEOUT_MS]: generates load until `stop_load`
-  ip netns exec "$client_ns" "${client_command[@]}" "$peers" --timeout-ms "${2:-60000}" load --concurrency "$1" --seconds 3600 \
+  exec_in_namespace "$client_ns" "${client_command[@]}" "$peers" --timeout-ms "${2:-60000}" load --concurrency "$1" --seconds 3600 \
     >"$work_dir/load.out" 2>>"$work_dir/client.err" &
   load_pid=$!
 }

@@ -11,7 +11,7 @@
 
 declare -A address
 
-in_namespace() { ip netns exec "$@"; } # runs a command with the namespace's network and hosts file
+exec_in_namespace() { exec ip netns exec "$@"; } # runs a command with the namespace's network and hosts file
 write_hosts_files() { # writes the current addresses to every namespace's hosts file
   local name i
   for name in "$client_ns" "${ns[@]}"; do

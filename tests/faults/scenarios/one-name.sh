@@ -12,7 +12,7 @@
 name=counter.test:9080
 options=("$@")
 
-in_namespace() { ip netns exec "$@"; } # runs a command with the namespace's network and hosts file
+exec_in_namespace() { exec ip netns exec "$@"; } # runs a command with the namespace's network and hosts file
 clear_dns() {
   local space
   for space in "$client_ns" "${ns[@]}"; do
