@@ -360,7 +360,9 @@ fn crash_at_each_step_of_database_repair() {
         "1 after snapshot load",
         "1 before database sync",
     ];
-    crash_at_each_step("at 2000000 lose-database 2", &steps, "1 after database sync");
+    // The next checkpoint is due once the log has grown by the size of the installed snapshot.
+    let events = "fault-ms 4000\nat 2000000 lose-database 2";
+    crash_at_each_step(events, &steps, "1 after database sync");
 }
 
 /// Injects one known fault into the leader in each of 500 runs, and checks that the reported cause

@@ -115,9 +115,7 @@ impl Check for Databases {
                 self.processes[node].awaits_snapshot = false;
             }
             Observation::DiscardsDatabase { node } => self.processes[node].awaits_snapshot = true,
-            Observation::Publishes { node, is_from_leader: true, .. } => {
-                self.processes[node].awaits_snapshot = false;
-            }
+            Observation::ReceivesSnapshot { node } => self.processes[node].awaits_snapshot = false,
             Observation::Captures { node, state_hash } => {
                 let indexes = facts.nodes[node].applied..=facts.nodes[node].committed;
                 self.processes[node].captures.push(Capture { indexes, state_hash });

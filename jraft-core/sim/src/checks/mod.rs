@@ -124,6 +124,12 @@ pub enum Observation<'a> {
         /// Whether it is a checkpoint, which lacks the application's files.
         is_checkpoint: bool,
     },
+    /// A node has published a snapshot from its leader. Unlike `Publishes`, this does not depend on
+    /// reading the snapshot back, which an injected disk fault can prevent.
+    ReceivesSnapshot {
+        /// The node.
+        node: usize,
+    },
     /// A new configuration is forced on the survivors of a quorum loss. This is outside Raft's
     /// guarantees.
     ForcedConfiguration {

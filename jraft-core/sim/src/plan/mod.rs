@@ -550,6 +550,13 @@ impl Plan {
         };
         self.non_members > 0 || self.events.iter().any(is_membership_change)
     }
+
+    /// Makes the members forward commands. At least two of them then found the group, because such
+    /// a member adds no voter if its initial configuration names only itself.
+    fn use_forwarding(&mut self) {
+        self.forwarding = true;
+        self.non_members = self.non_members.min(self.nodes.saturating_sub(2));
+    }
 }
 
 impl Action {

@@ -22,7 +22,7 @@ pub fn move_state_to_disk(plan: &mut Plan) {
     if plan.on_disk || !plan.sofajraft.is_empty() {
         return;
     }
-    plan.forwarding = true;
+    plan.use_forwarding();
     plan.on_disk = true;
     let rng = &mut SimRng::new(plan.seed, "database faults");
     plan.options.retain(|(name, _)| name != "raft.sync");

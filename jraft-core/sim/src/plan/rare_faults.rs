@@ -362,10 +362,13 @@ fn add_foreign_requests(plan: &mut Plan) {
 /// plans also skew the wall clock of one voter.
 fn enable_forwarding(plan: &mut Plan) {
     // A member that emulates SOFAJRaft does not support forwarding.
-    plan.forwarding = plan.sofajraft.is_empty() && SimRng::new(plan.seed, "routed").chance(360);
+    if !plan.sofajraft.is_empty() || !SimRng::new(plan.seed, "routed").chance(360) {
+        return;
+    }
+    plan.use_forwarding();
     let mut rng = SimRng::new(plan.seed, "dates");
     let voters = plan.nodes - plan.learners;
-    if !plan.forwarding || voters < 3 || plan.changes_members() || !rng.chance(300) {
+    if voters < 3 || plan.changes_members() || !rng.chance(300) {
         return;
     }
     // Skew only one node's clock: the group time (the replicated clock) must tolerate that.

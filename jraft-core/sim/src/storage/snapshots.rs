@@ -77,6 +77,9 @@ impl SimSnapshots {
         let node = self.context.pid.node;
         let last = &files.table().last;
         self.observe_kind(files.table());
+        if is_from_leader {
+            self.group.observe(&Observation::ReceivesSnapshot { node });
+        }
         // The checkpoint of a streamed snapshot precedes the position in the database.
         let state = if files.table().is_checkpoint() && !is_from_leader {
             self.state_of_checkpoint(files)

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use jraft_core::snapshot::{SnapshotFiles, SnapshotStorage};
 use jraft_core::status::NodeStatus;
 use jraft_core::storage::{LogEngine, SyncCallback};
-use jraft_core::{AppHandle, Configuration, GroupId, Node, PeerId, RaftGroupService};
+use jraft_core::{AppHandle, Configuration, GroupId, LogIndex, Node, PeerId, RaftGroupService};
 use jraft_storage::sim_disk::{Crash, SimDisk};
 use jraft_storage::{DataDirEngine, WalOptions};
 use parking_lot::Mutex;
@@ -245,14 +245,16 @@ impl Cluster {
     }
 }
 
-/// Returns a copy of the latest snapshot on `disk`, if there is one.
+/// Returns a copy of the latest snapshot on `disk`, if there is one. That of the initial state is no
+/// backup.
 pub(super) fn back_up(disk: &SimDisk) -> Result<Option<Backup>, Error> {
     let copy = disk.fork();
     let mut engine = engine(&copy);
     let group = GROUP.parse()?;
     let _log = engine.open(&group)?;
     engine.sync(SyncCallback::new(drop));
-    Ok(engine.dir().snapshots(&group, discard_logger()).open()?.newest)
+    let newest = engine.dir().snapshots(&group, discard_logger()).open()?.newest;
+    Ok(newest.filter(|snapshot| snapshot.table().last.id.index > LogIndex::ZERO))
 }
 
 fn term_and_leader(status: NodeStatus) -> (u64, Option<PeerId>) {
