@@ -17,7 +17,7 @@ pub fn argument(name: &str) -> Option<String> {
 }
 
 pub fn is_supported(load: &Value) -> bool {
-    load["call"] == "propose" && load["rate"].is_null()
+    crate::CALLS.iter().any(|call| load["call"] == *call) && load["rate"].is_null()
 }
 
 /// Runs a closed loop, and times the calls of at most 32 callers.
@@ -26,13 +26,14 @@ pub async fn generate(member: &Arc<Member>, load: &Value) -> Value {
         ["callers", "warmup_ms", "measure_ms"].map(|key| load[key].as_u64().unwrap());
     let start = Instant::now() + Duration::from_millis(warmup_ms);
     let end = start + Duration::from_millis(measure_ms);
+    let call = *crate::CALLS.iter().find(|call| load["call"] == **call).unwrap();
     let call_repeatedly = |caller, member: Arc<Member>| async move {
         let mut acknowledged = 0;
         let mut measured = 0;
         let mut latencies = Vec::new();
         let mut sent_at = Instant::now();
         while sent_at < end {
-            crate::increment(&member).await;
+            crate::call(&member, call).await;
             let now = Instant::now();
             acknowledged += 1;
             measured += u64::from((start..end).contains(&now));

@@ -1,6 +1,6 @@
 //! hiqlite, which replicates SQLite with openraft, as a worker of `jraft-bench app --sqlite`.
 //!
-//! It runs the same statement as jraft. All options have their defaults, except that a write is
+//! It runs the same statements as jraft. All options have their defaults, except that a write is
 //! fsynced before it is acknowledged. By default, hiqlite fsyncs every 200 ms.
 
 #[path = "../../load.rs"]
@@ -17,6 +17,10 @@ use serde_json::{Value, json};
 const API_HOST: &str = "127.0.0.2";
 const RAFT_HOST: &str = "127.0.0.1";
 const SECRET: &str = "only for this benchmark";
+const CALLS: [&str; 3] = ["propose", "get", "local"];
+const INSERT: &str = "INSERT INTO additions(amount) VALUES(?1)";
+const SELECT: &str = "SELECT amount FROM additions WHERE id = ?1";
+const READ_ROWS: i64 = 256;
 
 #[tokio::main]
 async fn main() {
@@ -68,8 +72,14 @@ async fn start(me: &str) -> Member {
     member
 }
 
-async fn increment(member: &Member) {
-    member.execute("INSERT INTO additions(amount) VALUES(?1)", vec![1.into()]).await.unwrap();
+async fn call(member: &Member, call: &str) {
+    let id = || vec![fastrand::i64(1..=READ_ROWS).into()];
+    let rows = match call {
+        "propose" => member.execute(INSERT, vec![1.into()]).await.unwrap(),
+        "get" => member.query_consistent(SELECT, id()).await.unwrap().len(),
+        _ => member.query_raw(SELECT, id()).await.unwrap().len(),
+    };
+    assert_eq!(rows, 1);
 }
 
 async fn sum(member: &Member) -> i64 {

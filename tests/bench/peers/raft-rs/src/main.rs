@@ -14,6 +14,8 @@ use load::{argument, generate, is_supported};
 use member::Member;
 use serde_json::{Value, json};
 
+const CALLS: [&str; 1] = ["propose"];
+
 #[tokio::main]
 async fn main() {
     let groups = argument("--groups").map_or(1, |groups| groups.parse().unwrap());
@@ -50,6 +52,6 @@ async fn sum_of_counters(member: &Member) -> u64 {
     sum
 }
 
-async fn increment(member: &Member) {
+async fn call(member: &Member, _call: &str) {
     member.propose(fastrand::usize(..member.groups), 1).await;
 }

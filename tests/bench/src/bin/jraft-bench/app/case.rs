@@ -13,6 +13,8 @@ pub(super) enum Call {
     Propose,
     Once,
     Read,
+    Get,
+    Local,
 }
 
 /// The processes in which the callers run.
@@ -66,7 +68,7 @@ impl FromStr for Cases {
 
 fn parse_case(call: &str, place: &str, load: &str) -> Result<Case, String> {
     let call = Call::from_str(call, false)
-        .map_err(|_| format!("expected propose, once or read, got `{call}`"))?;
+        .map_err(|_| format!("expected propose, once, read, get or local, got `{call}`"))?;
     let place = Place::from_str(place, false)
         .map_err(|_| format!("expected leader, follower, all or client, got `{place}`"))?;
     // Each of the three members needs a share.
@@ -95,7 +97,7 @@ mod tests {
 
     #[test]
     fn rejects_invalid_cases() {
-        for text in ["read:all", "get:all:3", "read:any:3", "read:all:2", "read:leader:1@0"] {
+        for text in ["read:all", "put:all:3", "read:any:3", "read:all:2", "read:leader:1@0"] {
             assert!(text.parse::<Cases>().is_err(), "{text}");
         }
     }

@@ -214,7 +214,7 @@ impl Group {
         let sum = |count: fn(&LoadResult) -> u64| results.iter().map(count).sum::<u64>();
         let (acknowledged, unknown) = (sum(|one| one.acknowledged), sum(|one| one.unknown));
         match case.call {
-            Call::Read => self.verify_counter(0, 0).await?,
+            Call::Read | Call::Get | Call::Local => self.verify_counter(0, 0).await?,
             Call::Propose | Call::Once => self.verify_counter(acknowledged, unknown).await?,
         }
         let mut latency = Histogram::<u64>::new(3)?;

@@ -76,7 +76,8 @@ pub(crate) struct AppArgs {
 
 const HELP: &str = "\
 A case is CALL:PLACE:CALLERS. Each part can be a comma-separated list, which selects all combinations.
-  CALL     propose, once (propose_once with a new request ID), read (linearizable)
+  CALL     propose, once (propose_once with a new request ID), read (linearizable),
+           get and local (read and read_local on a member; with --sqlite, of one row by its key)
   PLACE    leader, follower, all (divided among the members), client (a fourth process)
   CALLERS  N       closed loop: N tasks, each of which waits for its call before it makes the next
            N@RATE  open loop: RATE calls per second, at most N in flight. Latency is measured from

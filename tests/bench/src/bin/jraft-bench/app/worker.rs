@@ -150,7 +150,10 @@ impl Target {
         match (self, call) {
             (Self::Member(app), Call::Propose) => app.propose(1).await,
             (Self::Member(app), Call::Once) => app.propose_once(app.new_request_id(), 1).await,
-            (Self::Member(app), Call::Read) => Ok(app.read(|counter| counter.0).await?),
+            (Self::Member(app), Call::Read | Call::Get) => {
+                Ok(app.read(|counter| counter.0).await?)
+            }
+            (Self::Member(app), Call::Local) => Ok(app.read_local(|counter| counter.0).await?),
             #[cfg(feature = "sqlite")]
             (Self::Sqlite(app), call) => sqlite::call(app, call).await,
             (Self::Client(client), Call::Propose) => client.propose(1).await,
@@ -158,6 +161,9 @@ impl Target {
                 client.propose_once(client.new_request_id().await?, 1).await
             }
             (Self::Client(client), Call::Read) => Ok(client.query(()).await?),
+            (Self::Client(_), Call::Get | Call::Local) => {
+                unreachable!("a client refuses this load")
+            }
         }
     }
 }
@@ -192,6 +198,9 @@ pub(crate) async fn run(args: &WorkerArgs) -> Result<ExitCode> {
             Request::IsLeader => print(&targets[0].is_leader())?,
             Request::Leaders => print(&targets.iter().filter(|group| group.is_leader()).count())?,
             Request::Counter => print(&sum_of_counters(&targets).await?)?,
+            Request::Load(Load { call: Call::Get | Call::Local, .. }) if args.me.is_none() => {
+                print(&None::<LoadResult>)?;
+            }
             Request::Load(load) => match &flood {
                 Some(flood) => print(&flood.during(&runtime, generate(&targets, load)).await??)?,
                 None => print(&generate(&targets, load).await?)?,
