@@ -85,16 +85,17 @@ impl<P: Api> ClusterClient<P> {
 
     /// The directory must have a placement before the client is used.
     pub(crate) fn new(directory: &Arc<Directory>) -> Self {
-        Self { router: Router::new(directory, DEFAULT_TIMEOUT), _probes: None }
+        Self { router: Router::new(directory, /* timeout */ None), _probes: None }
     }
 
-    /// Returns a client whose calls may take this long, including all retries. Default: 10 s.
+    /// Returns a client whose calls may take this long, including all retries. The default is that
+    /// of [`Client::timeout`].
     ///
     /// Once a shard has had no leader for that time, and for at least 3 s, its calls fail at once.
     /// Those that are pending then time out.
     #[must_use = "this returns the modified client"]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Self { router: Router::new(&self.router.directory, timeout), ..self.clone() }
+        Self { router: Router::new(&self.router.directory, Some(timeout)), ..self.clone() }
     }
 
     /// Returns the shard that stores `key`, according to its [hash slot](slot_of).
@@ -191,7 +192,7 @@ impl<P: Api> Shard<P> {
             let created = directory
                 .placement
                 .wait_for(|placement| placement.filter(|placement| !self.is_new(placement)));
-            timeout(&directory.env, router.timeout, created).await;
+            timeout(&directory.env, router.timeout(), created).await;
         }
         if let Some(reason) = directory.closed.get() {
             let status = Status::new(RaftError::ESHUTDOWN, reason.to_string());
@@ -270,7 +271,8 @@ impl CallError for Error {
 /// The clients of the groups that have been called.
 pub(crate) struct Router<P> {
     directory: Arc<Directory>,
-    timeout: Duration,
+    /// `None` leaves each client its default.
+    timeout: Option<Duration>,
     routes: Mutex<BTreeMap<Group, Route<P>>>,
 }
 
@@ -289,16 +291,20 @@ struct ReplicasVersion {
 }
 
 impl<P: Api> Router<P> {
-    pub(crate) fn new(directory: &Arc<Directory>, timeout: Duration) -> Arc<Self> {
+    pub(crate) fn new(directory: &Arc<Directory>, timeout: Option<Duration>) -> Arc<Self> {
         let router = Self { directory: Arc::clone(directory), timeout, routes: Mutex::default() };
         let router = Arc::new(router);
         directory.add_listener(Arc::<Self>::downgrade(&router));
         router
     }
 
+    fn timeout(&self) -> Duration {
+        self.timeout.unwrap_or(DEFAULT_TIMEOUT)
+    }
+
     /// Returns whether a group has had no leader for longer than a call would wait for one.
     fn is_down(&self, group: Group) -> bool {
-        self.directory.leaderless_for(group) > self.timeout.max(FAULT_TIME)
+        self.directory.leaderless_for(group) > self.timeout().max(FAULT_TIME)
     }
 
     /// Returns the client of a group. It follows a move by itself, but is replaced after one, in
@@ -322,7 +328,8 @@ impl<P: Api> Router<P> {
         let addresses = self.addresses(placement, assignment);
         let name = placement.group_name(group);
         let client = Client::new(&self.directory.runtime, &addresses)
-            .and_then(|client| client.timeout(self.timeout).group(name.as_str()))
+            .map(|client| self.timeout.into_iter().fold(client, Client::timeout))
+            .and_then(|client| client.group(name.as_str()))
             .map_err(|error| {
                 Rejection::Invalid(Status::new(RaftError::EINVAL, error.to_string()))
             })?;
@@ -336,7 +343,7 @@ impl<P: Api> Router<P> {
     fn on_error(&self, group: Group, error: &dyn CallError) {
         let now = self.directory.env.clock.now();
         // A younger client has not caused the timeout.
-        let is_old = |route: &Route<P>| now.since(route.created_at) >= self.timeout;
+        let is_old = |route: &Route<P>| now.since(route.created_at) >= self.timeout();
         let mut routes = self.routes.lock();
         if error.is_timeout() && routes.get(&group).is_some_and(is_old) {
             routes.remove(&group);

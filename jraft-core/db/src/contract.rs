@@ -324,6 +324,14 @@ fn interrupts<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
     let view = subject.store.view()?;
     late_interrupt();
     assert_eq!(F::get(&view, 0).as_deref(), Some("a"), "a late interrupt must have no effect");
+
+    drop(F::Store::start_read(&view));
+    F::Store::end_read(&view)?;
+    subject.write(0..1, "b")?;
+    if F::Store::is_reusable(&view) {
+        drop(F::Store::start_read(&view));
+        assert_eq!(F::get(&view, 0).as_deref(), Some("a"), "a reused view must keep its state");
+    }
     Ok(())
 }
 

@@ -15,6 +15,7 @@ mod outbox;
 mod processes;
 mod rows;
 mod secrets;
+mod shared_views;
 mod simulation;
 mod slow_calls;
 mod sqlite;

@@ -27,7 +27,7 @@ on_each_table!(
     command_is_not_evaluated_after_its_caller_has_timed_out,
     only_command_that_is_itself_slow_fails_at_time_limit,
     failing_on_time_shows_in_status_and_is_repaired_by_command,
-    endless_on_time_fails_only_two_commands,
+    endless_on_time_rejects_only_two_commands,
     endless_wake_at_is_skipped_after_two_calls,
     failing_wake_at_shows_in_status,
     timer_fires_without_command_after_restart,
@@ -149,12 +149,14 @@ fn failing_on_time_shows_in_status_and_is_repaired_by_command<S: Table>() {
     assert_eq!(cluster.keys(), ["a", "b", MISTAKE]);
 }
 
-fn endless_on_time_fails_only_two_commands<S: Table>() {
+fn endless_on_time_rejects_only_two_commands<S: Table>() {
     let cluster = Cluster::of_one::<S>();
     let member = cluster.member(0);
     member.propose(put(MISTAKE, "on_time loops")).unwrap();
     for _ in 0..2 {
-        assert_contains(command_error(member.propose(add("a"))), "`on_time` failed");
+        let error = member.propose(add("a")).unwrap_err();
+        assert_eq!(error.http_status(), 503, "{error}");
+        assert_contains(error, "`on_time` failed");
     }
     member.propose(put(MISTAKE, "none")).unwrap();
     assert!(member.has_warning("evaluation_timeout_ms"));

@@ -21,11 +21,11 @@ fn plans(degradation: Degradation, nodes: usize, seed: u64) -> impl Iterator<Ite
 }
 
 /// Makes the first member the preferred leader, so that it has the degradation.
-fn with_priorities(plan: Plan) -> Plan {
+fn with_priorities(mut plan: Plan) -> Plan {
     let mut priorities = vec![50; plan.nodes];
     priorities[0] = 100;
-    let options = vec![("raft.prefer_higher_priority".to_owned(), "true".to_owned())];
-    Plan { priorities, options, ..plan }
+    plan.options.push(("raft.prefer_higher_priority".to_owned(), "true".to_owned()));
+    Plan { priorities, ..plan }
 }
 
 fn assert_no_violations(plans: impl Iterator<Item = Plan>) {
@@ -51,6 +51,8 @@ degradation_tests! {
     leader_with_blocked_port_hands_over: BlockedPort,
     leader_with_slow_links_hands_over: SlowLeaderLinks,
     starved_leader_hands_over: StarvedLeader,
+    throttled_leader_hands_over: ThrottledLeader,
+    calls_outlast_a_long_election_timeout: HungLeader,
     equally_slow_disks_move_no_leader: SlowDisks,
     equally_long_links_move_no_leader: LongLinks,
     members_shed_overload: Overload,
@@ -58,6 +60,8 @@ degradation_tests! {
     retries_of_many_clients_do_not_prolong_overload: PauseInOverload,
     clients_with_short_timeout_are_served_during_overload: OverloadWithShortTimeout,
     members_shed_overload_of_link: LinkOverload,
+    bursts_are_admitted_after_an_overload: Bursts,
+    import_does_not_make_other_callers_fail: Import,
 }
 
 #[test]

@@ -18,6 +18,7 @@ mod stored;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod variant;
+mod views;
 mod watch;
 
 use serde::Serialize;

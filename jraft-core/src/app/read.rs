@@ -1,150 +1,42 @@
 //! Linearizable, read-your-writes and stale reads of an application.
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
-use std::time::Duration;
 
 use jraft_consensus::Rejection;
-use jraft_spi::env::SpawnTarget;
 use jraft_spi::{LogIndex, RaftError, Status};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::state::{State, TryReadError};
+use super::views::Views;
 use super::{AppHandle, Application};
 use crate::command::watch::ReadKind;
 use crate::error::Error;
 use crate::node::CallName;
-use crate::rejection;
 use crate::state_machine::ApplyError;
-use crate::sync::Mutex;
-use crate::sync::atomic::{AtomicBool, Ordering};
-
-/// The number of reads of one database that can run at a time. Each takes a thread and a view.
-const MAX_DATABASE_READS: usize = 32;
-/// The number of batches of watches that can run beside them.
-const MAX_WATCH_BATCHES: usize = 8;
-
-/// Limits the concurrent reads of one database.
-pub(super) struct Permits {
-    callers: Arc<Semaphore>,
-    watch_batches: Arc<Semaphore>,
-}
-
-/// Opens a view of a database. Only the FSM worker may call it, so that it never sees a snapshot
-/// that is half loaded.
-type OpenView<V> = Arc<dyn Fn() -> Result<(V, Interrupt), Status> + Send + Sync>;
-
-/// Fails if the result of a read of this view must not be used.
-type EndRead<V> = fn(&V) -> Result<(), Status>;
-
-/// Returns the statement in which the read of this view has spent the most time.
-type SlowestStatement<V> = fn(&V) -> Option<String>;
-
-/// Makes the current and all later operations of one view fail. It is called from another thread,
-/// possibly after the view has been dropped, and must then have no effect. It must not block.
-#[cfg_attr(not(feature = "wal"), allow(unreachable_pub, reason = "a store needs a directory"))]
-pub type Interrupt = Box<dyn FnOnce() + Send>;
-
-/// Interrupts a read of a database when its caller stops waiting for it.
-#[derive(Default)]
-struct Cancellation(Mutex<CancellationState>);
-
-#[derive(Default)]
-enum CancellationState {
-    #[default]
-    NotStarted,
-    Running(Interrupt),
-    Ended,
-}
-
-impl Cancellation {
-    /// Records that the read starts. Returns `false` if its caller has already left.
-    fn start(&self, interrupt: Interrupt) -> bool {
-        let mut state = self.0.lock();
-        let has_caller = matches!(*state, CancellationState::NotStarted);
-        if has_caller {
-            *state = CancellationState::Running(interrupt);
-        }
-        has_caller
-    }
-
-    /// Ends the read. Returns its interrupt if it was running.
-    fn end(&self) -> Option<Interrupt> {
-        let previous = std::mem::replace(&mut *self.0.lock(), CancellationState::Ended);
-        match previous {
-            CancellationState::Running(interrupt) => Some(interrupt),
-            CancellationState::NotStarted | CancellationState::Ended => None,
-        }
-    }
-}
-
-/// Held by the future of a read.
-struct InterruptOnDrop(Arc<Cancellation>);
-
-impl Drop for InterruptOnDrop {
-    fn drop(&mut self) {
-        if let Some(interrupt) = self.0.end() {
-            interrupt();
-        }
-    }
-}
+use crate::sync::atomic::Ordering;
+use crate::worker::fsm::waiters::Awaited;
 
 /// The access of a handle to the state.
 pub(super) enum Reader<V> {
     Memory(State<V>),
-    Database {
-        open_view: OpenView<V>,
-        end_read: EndRead<V>,
-        slowest_statement: SlowestStatement<V>,
-        permits: Arc<Permits>,
-        /// Whether the database had a schema when it was opened. A local read must not wait for a
-        /// leader, and after a crash the version in the log is unknown until there is one.
-        was_migrated: Arc<AtomicBool>,
-    },
+    #[cfg_attr(not(feature = "wal"), expect(dead_code, reason = "a store needs a directory"))]
+    Database(Arc<Views<V>>),
 }
 
 impl<V> Clone for Reader<V> {
     fn clone(&self) -> Self {
         match self {
             Self::Memory(state) => Self::Memory(state.clone()),
-            Self::Database { open_view, end_read, slowest_statement, permits, was_migrated } => {
-                Self::Database {
-                    open_view: Arc::clone(open_view),
-                    end_read: *end_read,
-                    slowest_statement: *slowest_statement,
-                    permits: Arc::clone(permits),
-                    was_migrated: Arc::clone(was_migrated),
-                }
-            }
+            Self::Database(views) => Self::Database(Arc::clone(views)),
         }
     }
 }
 
 impl<V> Reader<V> {
-    #[cfg_attr(not(feature = "wal"), expect(dead_code, reason = "a store needs a directory"))]
-    pub(super) fn database(
-        was_migrated: Arc<AtomicBool>,
-        open: impl Fn() -> Result<(V, Interrupt), Status> + Send + Sync + 'static,
-        end_read: EndRead<V>,
-        slowest_statement: SlowestStatement<V>,
-    ) -> Self {
-        let permits = Arc::new(Permits {
-            callers: Arc::new(Semaphore::new(MAX_DATABASE_READS)),
-            watch_batches: Arc::new(Semaphore::new(MAX_WATCH_BATCHES)),
-        });
-        Self::Database {
-            open_view: Arc::new(open),
-            end_read,
-            slowest_statement,
-            permits,
-            was_migrated,
-        }
-    }
-
-    pub(super) fn end_read(&self) -> EndRead<V> {
+    /// Returns the function that fails if the result of a read must not be used.
+    pub(super) fn end_read(&self) -> fn(&V) -> Result<(), Status> {
         match self {
             Self::Memory(_) => |_| Ok(()),
-            Self::Database { end_read, .. } => *end_read,
+            Self::Database(views) => views.source.end_read,
         }
     }
 
@@ -152,7 +44,7 @@ impl<V> Reader<V> {
     pub(super) fn check_not_reentrant(&self) -> Result<(), Status> {
         match self {
             Self::Memory(state) => state.check_not_reentrant(),
-            Self::Database { .. } => Ok(()),
+            Self::Database(_) => Ok(()),
         }
     }
 }
@@ -308,7 +200,7 @@ impl<A: Application> AppHandle<A> {
 
     /// Runs `f` on the state. This node must already have applied the entry at `index`.
     ///
-    /// If the state is in memory and not locked, `f` runs on the calling thread.
+    /// If the state is in memory and not locked, a short read runs on the calling thread.
     pub(crate) async fn read_current_state<T: Send + 'static>(
         &self,
         index: LogIndex,
@@ -322,8 +214,9 @@ impl<A: Application> AppHandle<A> {
             return self.read_when_applied(index, ReadKind::Caller, name, f).await;
         };
         match state.try_read(name, f) {
-            Err(TryReadError::Locked(f)) => {
-                self.read_when_applied(index, ReadKind::Caller, name, f).await
+            Err(TryReadError::Locked(f)) => self.read_on_fsm_worker(state, index, name, f).await,
+            Err(TryReadError::Long(f)) => {
+                self.read_on_fsm_worker(state, Awaited::LongReadTurn, name, f).await
             }
             Err(TryReadError::Rejected(error)) => Err(self.rejection(error)),
             Ok(result) => Ok(result),
@@ -343,102 +236,33 @@ impl<A: Application> AppHandle<A> {
         f: impl FnOnce(&A::View) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
         let shared = self.node().inner();
-        let (open_view, slowest_statement, permits, was_migrated) = match &self.reader {
-            Reader::Database { open_view, slowest_statement, permits, was_migrated, .. } => {
-                (open_view, *slowest_statement, permits, was_migrated)
-            }
-            Reader::Memory(state) => {
-                let state = state.clone();
-                let query = move || state.lock().timed_read(name, f);
-                return shared.query_when_applied(index, shared.read_limit(), query).result().await;
-            }
+        let views = match &self.reader {
+            Reader::Database(views) => views,
+            Reader::Memory(state) => return self.read_on_fsm_worker(state, index, name, f).await,
         };
 
         // The database may be wrong, unless that entry now has the leader's result.
         let index = index.max(shared.replay_differed_at);
-        // A read that waits for its index must not hold a permit.
+        // A read that waits for its index must not take room in the queue.
         if self.node().applied() < index {
             shared.read_at(index, || ()).await?;
         }
-        if !was_migrated.load(Ordering::Relaxed) {
+        if !views.was_migrated.load(Ordering::Relaxed) {
             self.raw.wait_for_schema().await?;
         }
-        let permit = self.read_permit(permits, kind).await?;
-
-        let open_view = Arc::clone(open_view);
-        let end_read = self.reader.end_read();
-        let calls = Arc::clone(shared.calls());
-        let f = move |view: &A::View| {
-            let value = calls.time_concurrent_read(name, || f(view), || slowest_statement(view));
-            // A batch checks the view after each watch, so that a bad page fails only that one.
-            match kind {
-                ReadKind::WatchBatch => Ok(value),
-                ReadKind::Caller => end_read(view).map(|()| value),
-            }
-        };
-        self.read_in_pool(index, open_view, permit, f).await
+        views.read(shared, kind, name, f).await
     }
 
-    /// Opens a view once this node has applied the entry at `index`, and runs `f` on it.
-    async fn read_in_pool<T: Send + 'static>(
+    async fn read_on_fsm_worker<T: Send + 'static>(
         &self,
-        index: LogIndex,
-        open_view: OpenView<A::View>,
-        permit: OwnedSemaphorePermit,
-        f: impl FnOnce(&A::View) -> Result<T, Status> + Send + 'static,
+        state: &State<A::View>,
+        awaited: impl Into<Awaited>,
+        name: CallName,
+        f: impl FnOnce(&A::View) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
         let shared = self.node().inner();
-        let spawner = Arc::clone(&shared.env.spawn);
-        let (sender, receiver) = oneshot::channel();
-        let cancellation = Arc::new(Cancellation::default());
-        let _interrupt_on_drop = InterruptOnDrop(Arc::clone(&cancellation));
-        let start = move || {
-            let (view, interrupt) = open_view()?;
-            if !cancellation.start(interrupt) {
-                return Ok(());
-            }
-            let task = async move {
-                let result = catch_unwind(AssertUnwindSafe(move || f(&view)));
-                drop(cancellation.end());
-                // The caller may have dropped its future.
-                drop(sender.send(result));
-                drop(permit);
-            };
-            spawner.spawn("read", &SpawnTarget::Pool, Box::pin(task));
-            Ok(())
-        };
-
-        // Awaiting the start as well would wake the caller twice.
-        let started = shared.query_when_applied(index, shared.read_limit(), start);
-        match receiver.await {
-            Ok(result) => {
-                result.unwrap_or_else(|panic| resume_unwind(panic)).map_err(Rejection::Failed)
-            }
-            Err(_) => {
-                started.result().await?;
-                Err(rejection::shutting_down())
-            }
-        }
-    }
-
-    async fn read_permit(
-        &self,
-        permits: &Permits,
-        kind: ReadKind,
-    ) -> Result<OwnedSemaphorePermit, Rejection> {
-        let (permits, limit, holders) = match kind {
-            ReadKind::Caller => (&permits.callers, MAX_DATABASE_READS, "other reads"),
-            ReadKind::WatchBatch => (&permits.watch_batches, MAX_WATCH_BATCHES, "watches"),
-        };
-        let shared = self.node().inner();
-        let timeout = Duration::from_millis(shared.options.request_timeout_ms);
-        tokio::select! {
-            biased;
-            Ok(permit) = Arc::clone(permits).acquire_owned() => Ok(permit),
-            () = async { shared.env.sleep(timeout).await } => {
-                let message = format!("{limit} {holders} are still running");
-                Err(Rejection::Timeout(Status::new(RaftError::ETIMEDOUT, message)))
-            }
-        }
+        let state = state.clone();
+        let query = move || state.lock().timed_read(name, f);
+        shared.query_when_applied(awaited, shared.read_limit(), query).result().await
     }
 }

@@ -80,7 +80,11 @@ impl<A: Application, M: ?Sized> StandaloneApp<A, M> {
     pub fn read<T>(&self, query: impl FnOnce(&A::View) -> T) -> Result<T, Status> {
         match &self.reader {
             Reader::Memory(state) => state.lock().read(query),
-            Reader::Database { open_view, .. } => Ok(query(&open_view()?.0)),
+            Reader::Database(views) => {
+                let view = (views.source.open)()?;
+                drop((views.source.start_read)(&view));
+                Ok(query(&view))
+            }
         }
     }
 }

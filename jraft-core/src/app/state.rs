@@ -2,6 +2,7 @@
 //! worker).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use jraft_spi::{RaftError, Status};
 
@@ -9,8 +10,14 @@ use super::App;
 use super::variant::call_name;
 use crate::node::{CallName, CallTimer, Calls, CallsCell};
 use crate::state_machine::{ApplyContext, GroupTime};
+use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::thread::{ThreadId, current};
 use crate::sync::{Mutex, MutexGuard};
+
+/// A read that takes this long is *long*.
+const LONG_READ_TIME: Duration = Duration::from_millis(1);
+/// The pauses between the attempts double, and add up to a few microseconds.
+const LOCK_ATTEMPTS: u32 = 7;
 
 /// A shared reference to the state.
 pub(super) struct State<A>(Arc<Shared<A>>);
@@ -19,7 +26,33 @@ struct Shared<A> {
     value: Mutex<Value<A>>,
     /// The thread that has locked `value`. Used to detect reentrant calls, which would deadlock.
     holder: Mutex<Option<ThreadId>>,
+    long_reads: LongReads,
     calls: CallsCell,
+}
+
+/// The names whose last read was long. Callers need them while such a read holds the state's lock.
+#[derive(Default)]
+struct LongReads {
+    /// The program's code bounds its size.
+    names: Mutex<Vec<CallName>>,
+    has_names: AtomicBool,
+}
+
+impl LongReads {
+    fn contains(&self, name: CallName) -> bool {
+        self.has_names.load(Ordering::Relaxed) && self.names.lock().contains(&name)
+    }
+
+    /// Only the holder of the state's lock may call this.
+    fn record(&self, name: CallName, duration: Duration) {
+        let is_long = duration >= LONG_READ_TIME;
+        if is_long != self.contains(name) {
+            let mut names = self.names.lock();
+            names.retain(|other| *other != name);
+            names.extend(is_long.then_some(name));
+            self.has_names.store(!names.is_empty(), Ordering::Relaxed);
+        }
+    }
 }
 
 struct Value<A> {
@@ -34,6 +67,8 @@ struct Value<A> {
 pub(super) enum TryReadError<F> {
     /// The FSM worker or another reader holds the lock. Contains the closure, which has not run.
     Locked(F),
+    /// The last read with this name was long. Contains the closure, which has not run.
+    Long(F),
     /// The read must not be retried: it is reentrant and would deadlock, or `apply` has panicked.
     Rejected(Status),
 }
@@ -49,7 +84,8 @@ impl<A> State<A> {
         let timer = CallTimer::default();
         let calls = timer.cell();
         let value = Mutex::new(Value { app, is_mutating: false, timer });
-        Self(Arc::new(Shared { value, holder: Mutex::new(None), calls }))
+        let long_reads = LongReads::default();
+        Self(Arc::new(Shared { value, holder: Mutex::new(None), long_reads, calls }))
     }
 
     /// Reports the durations of all later calls to `calls`.
@@ -59,21 +95,36 @@ impl<A> State<A> {
 
     /// Locks the state. This blocks, so only the FSM worker may call it.
     pub(super) fn lock(&self) -> StateGuard<'_, A> {
-        StateGuard::new(self.0.value.lock(), &self.0.holder)
+        StateGuard::new(self.0.value.lock(), &self.0)
     }
 
-    /// Runs `f` on the state if the lock is free.
+    /// Runs `f` on the state if the lock is free, and the last read with this name was short. A
+    /// long read would block the other tasks of its caller's thread.
     pub(super) fn try_read<T, F: FnOnce(&A) -> T>(
         &self,
         name: CallName,
         f: F,
     ) -> Result<T, TryReadError<F>> {
-        if let Some(value) = self.0.value.try_lock() {
-            let mut state = StateGuard::new(value, &self.0.holder);
-            return state.timed_read(name, f).map_err(TryReadError::Rejected);
+        if self.0.long_reads.contains(name) {
+            self.check_not_reentrant().map_err(TryReadError::Rejected)?;
+            return Err(TryReadError::Long(f));
         }
-        self.check_not_reentrant().map_err(TryReadError::Rejected)?;
-        Err(TryReadError::Locked(f))
+        let Some(mut state) = self.try_lock_briefly() else {
+            self.check_not_reentrant().map_err(TryReadError::Rejected)?;
+            return Err(TryReadError::Locked(f));
+        };
+        state.timed_read(name, f).map_err(TryReadError::Rejected)
+    }
+
+    /// Most holders release the lock much sooner than the FSM worker could run a read.
+    fn try_lock_briefly(&self) -> Option<StateGuard<'_, A>> {
+        for attempt in 0..LOCK_ATTEMPTS {
+            if let Some(value) = self.0.value.try_lock() {
+                return Some(StateGuard::new(value, &self.0));
+            }
+            (0..1 << attempt).for_each(|_| std::hint::spin_loop());
+        }
+        None
     }
 
     /// Fails with `EINVAL` if the calling thread holds the lock and would deadlock.
@@ -89,13 +140,13 @@ impl<A> State<A> {
 /// The locked state.
 pub(super) struct StateGuard<'a, A> {
     value: MutexGuard<'a, Value<A>>,
-    holder: &'a Mutex<Option<ThreadId>>,
+    shared: &'a Shared<A>,
 }
 
 impl<'a, A> StateGuard<'a, A> {
-    fn new(value: MutexGuard<'a, Value<A>>, holder: &'a Mutex<Option<ThreadId>>) -> Self {
-        *holder.lock() = Some(current().id());
-        Self { value, holder }
+    fn new(value: MutexGuard<'a, Value<A>>, shared: &'a Shared<A>) -> Self {
+        *shared.holder.lock() = Some(current().id());
+        Self { value, shared }
     }
 
     pub(super) fn apply(&mut self, context: &ApplyContext, cmd: A::Command) -> A::Reply
@@ -157,7 +208,8 @@ impl<'a, A> StateGuard<'a, A> {
     ) -> Result<T, Status> {
         self.check_consistent()?;
         let Value { app, timer, .. } = &mut *self.value;
-        Ok(timer.read(name, || f(app)))
+        let on_measured = |duration| self.shared.long_reads.record(name, duration);
+        Ok(timer.read(name, || f(app), on_measured))
     }
 
     fn check_consistent(&self) -> Result<(), Status> {
@@ -171,6 +223,6 @@ impl<'a, A> StateGuard<'a, A> {
 
 impl<A> Drop for StateGuard<'_, A> {
     fn drop(&mut self) {
-        *self.holder.lock() = None;
+        *self.shared.holder.lock() = None;
     }
 }

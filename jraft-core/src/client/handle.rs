@@ -20,14 +20,13 @@ use super::load::CommandCount;
 use super::local::LocalMembers;
 use super::route::{Route, endpoints};
 use super::sender::Sender;
+use super::timeout::CallTimeout;
 use crate::app::codec::{InvalidCommand, decode_reply, encode_command_into};
 use crate::command::{AppliedReply, CommandResult, RequestId};
 use crate::error::Error;
 use crate::rejection;
 use crate::service::Runtime;
 
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The number of calls in each category that can wait for the sender task. Further callers wait
 /// for room.
 const QUEUE_CAPACITY: usize = 4096;
@@ -44,7 +43,7 @@ pub struct Client {
     has_discovery: bool,
     /// Whether members in `runtime` are called directly instead of through `transport`.
     calls_local_members: bool,
-    timeout: Duration,
+    timeout: CallTimeout,
 }
 
 impl Client {
@@ -82,12 +81,13 @@ impl Client {
             seeds,
             has_discovery: true,
             calls_local_members: false,
-            timeout: DEFAULT_TIMEOUT,
+            timeout: CallTimeout::default(),
         })
     }
 
     /// Sets how long a call may take, including all retries, for the groups that are opened
-    /// afterwards. Default: 10 s. Maximum: 24 hours.
+    /// afterwards. Default: 10 s, or twice the members' `request_timeout_ms` if that is longer.
+    /// Maximum: 24 hours.
     ///
     /// The client waits for one member for 15 % of this time, or for the age of the oldest call in
     /// the request if that is longer, before it tries the next one. It waits on while that member
@@ -95,7 +95,7 @@ impl Client {
     /// serves, and on a command for a leader whose disk is full.
     #[must_use = "this returns the modified client"]
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout.min(MAX_TIMEOUT);
+        self.timeout = CallTimeout::fixed(timeout);
         self
     }
 
@@ -149,7 +149,7 @@ impl Client {
             calls: [commands, queries],
             cutoffs,
             command_count,
-            timeout: self.timeout,
+            timeout: self.timeout.current(),
             max_call_bytes: self.runtime.options().frame_limit() / 2,
             _runtime: self.runtime.clone(),
         })
@@ -183,6 +183,7 @@ struct Shared {
     calls: [mpsc::Sender<PendingCall>; 2],
     cutoffs: mpsc::Sender<MonoTime>,
     command_count: Arc<CommandCount>,
+    /// The sender task adds what a default timeout has grown by.
     timeout: Duration,
     max_call_bytes: usize,
     /// Keeps alive the event loop that runs the sender task.

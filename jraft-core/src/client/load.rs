@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 
-use crate::command::LoadLimit;
+use crate::command::{Completed, LoadLimit};
 use crate::sync::atomic::{AtomicUsize, Ordering};
 
 /// The callers' side: the number of pending commands, and its limit.
@@ -16,6 +16,8 @@ use crate::sync::atomic::{AtomicUsize, Ordering};
 pub(super) struct CommandCount {
     pending: AtomicUsize,
     max_pending: AtomicUsize,
+    /// The rejections that the sender task has not recorded yet.
+    rejected: AtomicUsize,
 }
 
 /// Counts a command as pending until it is dropped.
@@ -23,14 +25,19 @@ pub(super) struct Admitted<'a>(&'a CommandCount);
 
 impl CommandCount {
     fn new() -> Self {
-        Self { pending: AtomicUsize::new(0), max_pending: AtomicUsize::new(usize::MAX) }
+        let max_pending = AtomicUsize::new(usize::MAX);
+        Self { pending: AtomicUsize::new(0), max_pending, rejected: AtomicUsize::new(0) }
     }
 
     /// Admits a command, or fails with the number of those that are pending.
     pub(super) fn admit(&self) -> Result<Admitted<'_>, usize> {
         let pending = self.pending.fetch_add(1, Ordering::Relaxed);
         let admitted = Admitted(self);
-        if pending < self.max_pending.load(Ordering::Relaxed) { Ok(admitted) } else { Err(pending) }
+        if pending < self.max_pending.load(Ordering::Relaxed) {
+            return Ok(admitted);
+        }
+        self.rejected.fetch_add(1, Ordering::Relaxed);
+        Err(pending)
     }
 }
 
@@ -62,10 +69,16 @@ impl LoadMeter {
         self.round_trip = if is_probe { latency } else { self.round_trip.min(latency) };
     }
 
-    /// Records that the group has applied `count` commands, whose callers are still to be told.
-    pub(super) fn record_applied(&mut self, count: usize, now: MonoTime) {
-        let pending = self.count.pending.load(Ordering::Relaxed).saturating_sub(count);
-        self.limit.record_completed(count, pending, self.commit_latency + self.round_trip, now);
+    /// Returns how long a command takes without a queue.
+    pub(super) fn latency_without_queue(&self) -> Duration {
+        self.commit_latency + self.round_trip
+    }
+
+    /// Records that the group has applied commands, whose callers are still to be told.
+    pub(super) fn record_applied(&mut self, completed: &Completed, now: MonoTime) {
+        let pending = self.count.pending.load(Ordering::Relaxed).saturating_sub(completed.count());
+        self.limit.record_rejected(self.count.rejected.swap(0, Ordering::Relaxed));
+        self.limit.record_completed(completed, pending, now);
     }
 
     /// Publishes the current limit to the callers. Called whenever calls or responses have arrived.

@@ -68,6 +68,7 @@ mod queued_requests;
 pub(crate) mod route;
 mod sender;
 mod server;
+mod timeout;
 
 pub use self::api::{Api, Request};
 pub use self::handle::{Client, GroupClient};

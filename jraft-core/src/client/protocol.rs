@@ -10,8 +10,11 @@
 //!           01 if the member is a leader with a full disk or else 00,
 //!           01 if the member is overloaded or else 00, commit latency u32 (ms),
 //!           leader string, members string, halt reason string (empty if none),
-//!           then for each call: result string
+//!           then for each call: result string,
+//!           then the member's request timeout u32 (ms)
 //! ```
+//!
+//! The last field is optional: 00c3e06d neither sends nor reads it.
 //!
 //! [`wire`](crate::command::wire) describes the fields. Queries and commands are MessagePack. A
 //! result is a [`CommandResult`], whose reply is the answer in the case of a query. A request
@@ -173,6 +176,8 @@ pub(super) struct GroupInfo {
     /// Why the member's state machine has halted, if it has. A client without a session sends no
     /// calls, so it cannot learn this from their results.
     pub(super) halt_reason: Option<Bytes>,
+    /// What the member's option `request_timeout_ms` stands for, or 0 if it has not said.
+    pub(super) request_timeout_ms: u32,
 }
 
 pub(super) fn encode_response(info: &GroupInfo, results: &[CommandResult]) -> Vec<u8> {
@@ -193,6 +198,7 @@ pub(super) fn encode_response(info: &GroupInfo, results: &[CommandResult]) -> Ve
         result.encode_into(&mut encoded);
         put_bytes(&mut bytes, &encoded);
     }
+    bytes.put_u32(info.request_timeout_ms);
     bytes
 }
 
@@ -203,7 +209,7 @@ pub(super) fn decode_response(
 ) -> Result<(GroupInfo, Vec<CommandResult>), MalformedMessage> {
     let mut bytes = &body[..];
     get_version(&mut bytes, &FORMAT)?;
-    let info = GroupInfo {
+    let mut info = GroupInfo {
         history_id: NonZeroU64::new(bytes.try_get_u64()?),
         max_bytes: bytes.try_get_u32()?,
         session: bytes.try_get_u128()?.try_into().ok(),
@@ -213,11 +219,15 @@ pub(super) fn decode_response(
         leader: get_optional_text(body, &mut bytes)?,
         members: body.slice_ref(get_bytes(&mut bytes)?),
         halt_reason: get_optional_text(body, &mut bytes)?,
+        request_timeout_ms: 0,
     };
     let mut results = Vec::with_capacity(calls);
     for _ in 0..calls {
         let encoded = body.slice_ref(get_bytes(&mut bytes)?);
         results.push(CommandResult::decode(&encoded)?);
+    }
+    if !bytes.is_empty() {
+        info.request_timeout_ms = bytes.try_get_u32()?;
     }
     Ok((info, results))
 }
@@ -279,13 +289,19 @@ mod tests {
             leader: Some("a:1".into()),
             members: "a:1,b:1".into(),
             halt_reason: Some("a bug".into()),
+            request_timeout_ms: 5000,
         };
         let results = vec![
             CommandResult::Committed(LogIndex(3), "reply".into()),
             CommandResult::Rejected(Status::new(RaftError::EBUSY, "busy")),
         ];
         let bytes = Bytes::from(encode_response(&info, &results));
-        assert_eq!(decode_response(&bytes, 2).unwrap(), (info, results));
-        assert!((0..bytes.len()).all(|len| decode_response(&bytes.slice(..len), 2).is_err()));
+        assert_eq!(decode_response(&bytes, 2).unwrap(), (info.clone(), results.clone()));
+
+        let old_len = bytes.len() - 4;
+        let old_info = GroupInfo { request_timeout_ms: 0, ..info };
+        assert_eq!(decode_response(&bytes.slice(..old_len), 2).unwrap(), (old_info, results));
+        let mut other_lens = (0..bytes.len()).filter(|len| *len != old_len);
+        assert!(other_lens.all(|len| decode_response(&bytes.slice(..len), 2).is_err()));
     }
 }

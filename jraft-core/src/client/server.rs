@@ -3,14 +3,14 @@
 use std::any::type_name;
 use std::future::Future;
 use std::num::NonZeroU64;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::FutureExt;
-use futures_util::future::maybe_done;
+use futures_util::stream::FuturesOrdered;
+use futures_util::{FutureExt, StreamExt};
 use jraft_consensus::Rejection;
 use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
 use jraft_spi::env::{Env, MonoTime, SpawnTarget};
@@ -42,6 +42,10 @@ const MAX_INLINE_BYTES: usize = 128 << 10;
 const MAX_DECODED_QUERY_BYTES: usize = 1 << 20;
 /// The time after which a member starts no further query of a request.
 const MAX_QUERY_BATCH_TIME: Duration = Duration::from_millis(100);
+/// The number of queries of one request that can run at a time, and by what factor each answer
+/// raises it until then.
+const MAX_RUNNING_QUERIES: usize = 256;
+const QUERY_WINDOW_FACTOR: usize = 8;
 
 impl<A: Application> RaftGroupService<AppHandle<A>> {
     /// Accepts the commands and queries of remote [clients](crate::client) on this node's port.
@@ -71,13 +75,8 @@ impl<A: Application> RaftGroupService<AppHandle<A>> {
             let app = app.clone();
             let query = Arc::clone(&query);
             let name = call_name(&request);
-            // The read may run on the state machine's worker. Move a panic back to the caller.
-            let read =
-                move |state: &A::View| catch_unwind(AssertUnwindSafe(|| query(state, request)));
-            async move {
-                let answer = app.read_current_state(LogIndex::ZERO, name, read).await?;
-                Ok(answer.unwrap_or_else(|panic| resume_unwind(panic)))
-            }
+            let read = move |state: &A::View| query(state, request);
+            async move { app.read_current_state(LogIndex::ZERO, name, read).await }
         };
         self.serve_async::<P, _>(allow, answer)
     }
@@ -86,11 +85,12 @@ impl<A: Application> RaftGroupService<AppHandle<A>> {
     ///
     /// `query` is called once this member has applied every command that was acknowledged before
     /// the query was sent, so [`read_local`](AppHandle::read_local) is linearizable in it. Its
-    /// future is polled on the event loop, and must not block. While it waits, it delays the other
-    /// queries of the same request.
+    /// future is polled on the event loop, and must not block. A slow query can delay the later
+    /// ones of the same client.
     ///
     /// The future is dropped when the client's connection closes, or within five seconds after its
     /// [attempt](super::Client::timeout) has timed out. That also interrupts a read of a database.
+    /// A slow query that runs beside faster ones may be dropped once, and then starts again alone.
     ///
     /// # Errors
     /// Returns [`StartError::Duplicate`] if this listener already serves clients of the group.
@@ -372,51 +372,82 @@ where
             space.fit_reply(result);
         }
 
-        let mut buffer = BytesMut::new();
-        // The queries share one watch, because each takes an allocation and the connection's lock.
-        let mut abandoned = pin!(maybe_done(replier.abandoned()));
-        let respond_by = self.env().clock.now() + MAX_QUERY_BATCH_TIME;
-        while !space.is_full
-            && let Some((position, query)) = queries.pop()
-        {
-            let answer = match &barrier {
-                Ok(index) => {
-                    let answer = self.answer(query, &mut buffer, abandoned.as_mut()).await;
-                    answer.map(|answer| (*index, answer))
+        match barrier {
+            Ok(_) if queries.is_empty() || space.is_full => {}
+            Ok(index) => {
+                let on_answer = |position: usize, answer: Result<Bytes, Status>| {
+                    let fit = |answer| space.fit_answer(index, answer);
+                    results[position] = answer.map_or_else(CommandResult::Rejected, fit);
+                    !space.is_full
+                };
+                tokio::select! {
+                    biased;
+                    () = self.answer_all(queries, on_answer) => {}
+                    () = replier.abandoned() => {}
                 }
-                Err(error) => Err(error.clone().into()),
-            };
-            results[position] = match answer {
-                Ok((index, answer)) => space.fit_answer(index, answer),
-                Err(status) => CommandResult::Rejected(status),
-            };
-            // Respond before the client's attempt times out. It sends the other queries again.
-            if barrier.is_ok() && self.env().clock.now() >= respond_by {
-                break;
+            }
+            Err(error) => {
+                for (position, _) in queries {
+                    results[position] = CommandResult::Rejected(error.clone().into());
+                }
             }
         }
         results
     }
 
-    /// Runs a query for as long as the client waits for the response.
-    async fn answer(
+    /// Runs `queries` from the last to the first, and passes on their answers in that order, until
+    /// `on_answer` returns `false` or the time for a response is up. The client then sends the
+    /// other queries again.
+    ///
+    /// A query that runs alone, as the first does, has no time limit. Each request therefore makes
+    /// progress. Each early answer lets more run at once, so that reads of a database share a view.
+    async fn answer_all(
         &self,
-        query: P::Query,
+        mut queries: Vec<(usize, P::Query)>,
+        mut on_answer: impl FnMut(usize, Result<Bytes, Status>) -> bool,
+    ) {
+        let clock = &self.env().clock;
+        let respond_by = clock.now() + MAX_QUERY_BATCH_TIME;
+        let mut time_limit = pin!(async { clock.sleep_until(respond_by).await });
+        let mut buffer = BytesMut::new();
+        let mut running = FuturesOrdered::new();
+        let mut max_running = 1;
+        loop {
+            while running.len() < max_running
+                && let Some((position, query)) = queries.pop()
+            {
+                let answer = AssertUnwindSafe(async { (self.query)(query).await });
+                running.push_back(async move { (position, answer.catch_unwind().await) });
+            }
+            let is_alone = running.len() == 1;
+            let next = tokio::select! {
+                biased;
+                next = running.next() => next,
+                () = &mut time_limit, if !is_alone => None,
+            };
+            let Some((position, answer)) = next else { return };
+            let has_room = on_answer(position, self.encode_answer(answer, &mut buffer));
+            let time_left = respond_by.since(clock.now());
+            if !has_room || time_left.is_zero() {
+                return;
+            }
+            // Queries that started late would probably be dropped.
+            let is_early = time_left > MAX_QUERY_BATCH_TIME / 2;
+            max_running = if is_early { max_running * QUERY_WINDOW_FACTOR } else { 1 };
+            max_running = max_running.min(MAX_RUNNING_QUERIES);
+        }
+    }
+
+    fn encode_answer(
+        &self,
+        answer: std::thread::Result<Result<P::Answer, Rejection>>,
         buffer: &mut BytesMut,
-        abandoned: impl Future<Output = ()>,
     ) -> Result<Bytes, Status> {
         // An answer reaches neither the log nor another member, so the group's version is no limit.
-        let answer =
-            async { Ok(encode_reply(buffer, &(self.query)(query).await?, PROTOCOL_VERSION)) };
-        tokio::select! {
-            biased;
-            () = abandoned => {
-                Err(Status::new(RaftError::ETIMEDOUT, "the client has stopped waiting"))
-            }
-            result = AssertUnwindSafe(answer).catch_unwind() => {
-                result.unwrap_or_else(|_| Err(self.panic_error()))
-            }
-        }
+        let encode = |answer: Result<P::Answer, Rejection>| {
+            catch_unwind(AssertUnwindSafe(|| Ok(encode_reply(buffer, &answer?, PROTOCOL_VERSION))))
+        };
+        answer.and_then(encode).unwrap_or_else(|_| Err(self.panic_error()))
     }
 
     /// Returns the result of a call on which application code has panicked. It is final, because a
@@ -553,6 +584,7 @@ where
     fn group_info(&self, request_arrived_at: MonoTime) -> GroupInfo {
         let session = self.new_request_id();
         let is_overloaded = self.member.has_shed_since(request_arrived_at);
+        let request_timeout = self.member.node().inner().request_timeout();
         let view = &self.member.node().inner().view;
         view.with_status(|status| GroupInfo {
             history_id: NonZeroU64::new(status.history_id.current),
@@ -560,6 +592,7 @@ where
             session: session.filter(|_| status.leader.is_some()),
             is_leader_disk_full: status.role.is_leader_like() && status.disk_full.is_some(),
             is_overloaded,
+            request_timeout_ms: request_timeout.as_millis().try_into().unwrap_or(u32::MAX),
             commit_latency_ms: view.commit_latency().as_millis() as u32,
             leader: status.leader.as_ref().map(|leader| leader.to_string().into()),
             members: status.conf.to_string().into(),

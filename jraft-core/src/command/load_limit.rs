@@ -17,15 +17,24 @@
 //!    neither starts nor lowers the limit. Nor does one sample of cheap commands raise it.
 //! 4. The limit remains for as long as the callers reach it. A sample then lasts a whole target
 //!    latency, because the members' commands take turns in the log.
+//! 5. The limit ends with the standing queue, as in CoDel: when a command completes without a long
+//!    wait, or none was pending for as long. The callers would otherwise keep reaching a limit that
+//!    was measured for slower commands.
+//!
+//! The limit falls on those who cause the queue. A stream has none while it offers less than an
+//! equal share, among the members, of what the whole group completes.
 
 use std::time::Duration;
 
+use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 
 /// The time that a command may spend in queues, unless its timeout is short.
 const MAX_QUEUE_TIME: Duration = Duration::from_secs(1);
 /// The duration of a sample, beyond the latency of a command without a queue.
 const SAMPLE_TIME: Duration = Duration::from_millis(100);
+/// A queue in which a command waits for less than this is not a standing one.
+const MIN_STANDING_TIME: Duration = Duration::from_millis(100);
 /// Without a queue, a command takes up to this many commit latencies: for the way to the leader and
 /// back, and for a write that is in progress when it arrives there.
 const COMMITS_PER_COMMAND: u32 = 4;
@@ -60,7 +69,39 @@ pub(crate) struct LoadLimit {
 struct Sample {
     started_at: MonoTime,
     pending_at_start: usize,
+    index_at_start: LogIndex,
     completed: usize,
+    rejected: usize,
+}
+
+/// Commands of one stream that the group has completed together.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Completed {
+    count: usize,
+    /// The time since the call of the oldest one.
+    latency: Duration,
+    /// The highest of their log indexes.
+    index: LogIndex,
+    commit_latency: Duration,
+    members: usize,
+}
+
+impl Completed {
+    /// `commit_latency` is the time that the links and disks of the group take to commit an entry.
+    pub(crate) const fn none(commit_latency: Duration, members: usize) -> Self {
+        Self { count: 0, latency: Duration::ZERO, index: LogIndex::ZERO, commit_latency, members }
+    }
+
+    /// Adds a command that was called `latency` ago.
+    pub(crate) fn add(&mut self, latency: Duration, index: LogIndex) {
+        self.count += 1;
+        self.latency = self.latency.max(latency);
+        self.index = self.index.max(index);
+    }
+
+    pub(crate) const fn count(&self) -> usize {
+        self.count
+    }
 }
 
 impl Default for LoadLimit {
@@ -83,49 +124,69 @@ impl LoadLimit {
         }
     }
 
-    /// Records that a command is pending. Pauses would otherwise lower the measured throughput, and
-    /// a caller that sends in bursts would see its limit shrink with each of them.
+    /// Records that a command is pending. Pauses would otherwise lower the measured throughput.
     pub(crate) fn record_pending(&mut self, now: MonoTime) {
-        if let Some(idle_since) = self.idle_since.take() {
-            self.sample.started_at = self.sample.started_at + now.since(idle_since);
+        let Some(idle_since) = self.idle_since.take() else { return };
+        let pause = now.since(idle_since);
+        self.sample.started_at = self.sample.started_at + pause;
+        if pause >= self.min_standing_time() {
+            self.lift();
         }
     }
 
-    /// Records that the group has completed `count` commands, and that `pending` remain.
-    ///
-    /// `commit_latency` is the time that the links and disks take to commit an entry.
+    /// Records that `count` commands were not admitted because of the limit.
+    pub(crate) const fn record_rejected(&mut self, count: usize) {
+        self.sample.rejected += count;
+    }
+
+    /// Records that the group has completed commands, and that `pending` remain.
     pub(crate) fn record_completed(
         &mut self,
-        count: usize,
+        completed: &Completed,
         pending: usize,
-        commit_latency: Duration,
         now: MonoTime,
     ) {
+        let count = completed.count;
+        let limit = self.max_pending(now);
         if pending == 0 {
             self.idle_since.get_or_insert(now);
         }
         if count == 0 {
             return;
         }
-        let limit = self.max_pending(now);
-        if limit.is_some_and(|limit| pending + count >= limit) {
+
+        self.base_latency = completed.commit_latency * COMMITS_PER_COMMAND;
+        if completed.latency < self.min_standing_time() {
+            self.lift();
+        } else if limit.is_some_and(|limit| pending + count >= limit) {
             self.limited_until = now + LIMIT_LIFETIME;
         }
 
         self.sample.completed += count;
-        self.base_latency = commit_latency * COMMITS_PER_COMMAND;
         let sample_time = self.base_latency + limit.map_or(SAMPLE_TIME, |_| self.queue_time);
         if now.since(self.sample.started_at) >= sample_time {
-            let next_sample = Sample { started_at: now, pending_at_start: pending, completed: 0 };
-            let sample = std::mem::replace(&mut self.sample, next_sample);
-            self.evaluate(&sample, pending, now);
+            self.end_sample(completed, pending, now);
         }
     }
 
-    /// Records a sample that ends now, with `pending` commands.
-    fn evaluate(&mut self, sample: &Sample, pending: usize, now: MonoTime) {
+    fn end_sample(&mut self, completed: &Completed, pending: usize, now: MonoTime) {
+        let Completed { index, members, .. } = *completed;
+        let next = Sample {
+            started_at: now,
+            pending_at_start: pending,
+            index_at_start: index,
+            ..Sample::default()
+        };
+        let sample = std::mem::replace(&mut self.sample, next);
         self.throughputs.rotate_right(1);
         self.throughputs[0] = sample.completed as f64 / now.since(sample.started_at).as_secs_f64();
+
+        let admitted = (sample.completed + pending).saturating_sub(sample.pending_at_start);
+        let completed_by_group = index.0.saturating_sub(sample.index_at_start.0);
+        if (((admitted + sample.rejected) * members) as u64) < completed_by_group {
+            self.lift();
+            return;
+        }
 
         let is_saturated = (sample.completed..=pending).contains(&sample.pending_at_start);
         if is_saturated && self.was_last_sample_saturated {
@@ -134,9 +195,20 @@ impl LoadLimit {
         self.was_last_sample_saturated = is_saturated;
     }
 
+    /// Ends the limit. It starts again only after two more saturated samples.
+    const fn lift(&mut self) {
+        self.limited_until = MonoTime::ZERO;
+        self.was_last_sample_saturated = false;
+    }
+
+    fn min_standing_time(&self) -> Duration {
+        MIN_STANDING_TIME.min(self.queue_time / 2)
+    }
+
     /// Returns the maximum number of pending commands, or `None` unless the group is saturated.
+    /// Without pending commands there is none, because the next one may lift it.
     pub(crate) fn max_pending(&self, now: MonoTime) -> Option<usize> {
-        (now < self.limited_until).then(|| self.limit(self.queue_time))
+        (now < self.limited_until && self.idle_since.is_none()).then(|| self.limit(self.queue_time))
     }
 
     /// Returns whether a command must not join `pending` others, in which case the limit is kept.
@@ -151,6 +223,7 @@ impl LoadLimit {
         let is_exceeded = now < self.limited_until && pending >= self.limit(queue_time);
         if is_exceeded {
             self.limited_until = now + LIMIT_LIFETIME;
+            self.record_rejected(1);
         }
         is_exceeded
     }
@@ -179,11 +252,20 @@ mod tests {
         limit: LoadLimit,
         now_ms: u64,
         commit_latency: Duration,
+        index: LogIndex,
+        /// The commands of other members that the group completes with each one of this stream.
+        others_per_command: u64,
     }
 
     impl Driver {
         fn new() -> Self {
-            Self { limit: LoadLimit::default(), now_ms: 60_000, commit_latency: Duration::ZERO }
+            Self {
+                limit: LoadLimit::default(),
+                now_ms: 60_000,
+                commit_latency: Duration::ZERO,
+                index: LogIndex::ZERO,
+                others_per_command: 0,
+            }
         }
 
         /// Completes one command every `interval_ms`, `count` times, while `pending` others wait.
@@ -191,7 +273,11 @@ mod tests {
             for _ in 0..count {
                 self.limit.record_pending(self.now());
                 self.now_ms += interval_ms;
-                self.limit.record_completed(1, pending, self.commit_latency, self.now());
+                self.index.0 += 1 + self.others_per_command;
+                let mut completed = Completed::none(self.commit_latency, /* members */ 3);
+                completed
+                    .add(Duration::from_millis(interval_ms * (pending as u64 + 1)), self.index);
+                self.limit.record_completed(&completed, pending, self.now());
             }
         }
 
@@ -205,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn standing_queue_is_limited_to_one_second_of_work_until_it_has_been_gone_for_a_while() {
+    fn standing_queue_is_limited_to_one_second_of_work_until_it_is_gone() {
         let mut driver = Driver::new();
         driver.complete(500, 2, 3);
         assert_eq!(driver.max_pending(), None);
@@ -213,9 +299,39 @@ mod tests {
         assert_eq!(driver.max_pending(), Some(500));
         driver.complete(5000, 2, 499);
         assert_eq!(driver.max_pending(), Some(500));
-        driver.complete(100, 10, 0);
+        driver.complete(500, 2, 100);
         assert_eq!(driver.max_pending(), Some(500));
-        driver.complete(500, 10, 0);
+        driver.complete(1, 2, 3);
+        assert_eq!(driver.max_pending(), None);
+    }
+
+    #[test]
+    fn limit_of_slow_commands_ends_with_the_first_that_does_not_wait() {
+        let mut driver = Driver::new();
+        driver.complete(5, 300, 50);
+        assert!(driver.limit.is_exceeded(MIN_LIMIT, None, driver.now()));
+        driver.complete(1, 1, MIN_LIMIT - 1);
+        assert!(!driver.limit.is_exceeded(1000, None, driver.now()));
+    }
+
+    #[test]
+    fn limit_applies_only_to_a_stream_that_offers_its_share() {
+        let mut driver = Driver::new();
+        driver.others_per_command = 3;
+        driver.complete(200, 10, 300);
+        assert_eq!(driver.max_pending(), None);
+
+        driver.others_per_command = 2;
+        driver.complete(200, 10, 300);
+        assert_eq!(driver.max_pending(), Some(100));
+
+        // What is rejected was offered too.
+        driver.others_per_command = 3;
+        for _ in 0..300 {
+            assert!(driver.limit.is_exceeded(100, None, driver.now()));
+            driver.complete(1, 10, 300);
+        }
+        driver.complete(200, 10, 300);
         assert_eq!(driver.max_pending(), None);
     }
 
@@ -244,16 +360,15 @@ mod tests {
     }
 
     #[test]
-    fn pauses_between_bursts_do_not_lower_the_limit() {
-        let mut driver = Driver::new();
-        driver.complete(200, 2, 3000);
-        for _ in 0..10 {
-            for backlog in (0..driver.max_pending().unwrap()).rev() {
-                driver.complete(1, 2, backlog);
-            }
-            driver.now_ms += 2000;
+    fn limit_outlasts_only_a_short_pause() {
+        for (pause_ms, expected) in [(50, Some(8)), (100, None)] {
+            let mut driver = Driver::new();
+            driver.complete(5, 300, 50);
+            driver.complete(1, 300, 0);
+            driver.now_ms += pause_ms;
+            driver.limit.record_pending(driver.now());
+            assert_eq!(driver.max_pending(), expected);
         }
-        assert_eq!(driver.max_pending(), Some(500));
     }
 
     #[test]

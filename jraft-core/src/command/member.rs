@@ -180,7 +180,7 @@ impl Member {
     /// In the last tenth of its timeout, a command would probably time out, and its caller would
     /// get an unknown outcome instead of a definite rejection.
     pub(super) fn start_timeout(&self) -> Duration {
-        Duration::from_millis(self.node.options().request_timeout_ms) / 10 * 9
+        self.node.inner().request_timeout() / 10 * 9
     }
 
     /// Returns this member's estimate of the current group time, or its wall clock time if it has

@@ -89,7 +89,7 @@ pub use self::handle::RawHandle;
 pub use self::interceptor::{ClientInterceptor, ProposalCallback};
 #[cfg(feature = "wal")]
 pub(crate) use self::library_state::catch_panic;
-pub(crate) use self::load_limit::LoadLimit;
+pub(crate) use self::load_limit::{Completed, LoadLimit};
 pub(crate) use self::member::AppInfo;
 #[cfg(feature = "wal")]
 pub(crate) use self::metadata::{app_version_of, initial_library_state, versions_in};

@@ -1,7 +1,6 @@
 //! The read barrier of [`RawHandle`]: a ReadIndex request that is retried across elections.
 
 use std::ops::ControlFlow;
-use std::time::Duration;
 
 use jraft_consensus::{NodeStatus, Rejection};
 use jraft_spi::LogIndex;
@@ -30,8 +29,7 @@ impl RawHandle {
     /// Cancel safe: a read has no side effects.
     pub async fn read_index(&self) -> Result<LogIndex, Rejection> {
         let shared = self.node().inner();
-        let timeout = Duration::from_millis(shared.options.request_timeout_ms);
-        self.read_index_until(shared.env.clock.now() + timeout).await
+        self.read_index_until(shared.env.clock.now() + shared.request_timeout()).await
     }
 
     /// Like [`read_index`](Self::read_index), but retries only until `deadline`.

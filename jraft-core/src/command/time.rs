@@ -22,12 +22,12 @@ use crate::state_machine::GroupTime;
 use crate::sync::Notify;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The minimum interval between ticks.
+/// The minimum interval between ticks, unless a tick has left deadlines that were already due.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum time for which the alarm task sleeps, because the group time can be corrected.
 const MAX_SLEEP: Duration = Duration::from_secs(5);
 /// The interval between ticks if the alarm is *stuck*: still set to the same past time after a tick
-/// was applied. It is longer than [`TICK_INTERVAL`], because each tick adds a log entry.
+/// without writes. It is longer than [`TICK_INTERVAL`], because each tick adds a log entry.
 const STUCK_ALARM_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The leader's timestamp and alarm state.
@@ -41,6 +41,8 @@ pub(super) struct LeaderClock {
     alarm_moved: Notify,
     /// Whether a task is waiting for the alarm.
     has_alarm_task: AtomicBool,
+    /// Whether the last tick that was applied has changed the database.
+    has_tick_written: AtomicBool,
     /// Whether the warning about a stuck alarm has been logged.
     has_warned_of_stuck_alarm: AtomicBool,
 }
@@ -52,8 +54,14 @@ impl LeaderClock {
             id_expiry: AtomicDeadline::unset(),
             alarm_moved: Notify::new(),
             has_alarm_task: AtomicBool::new(false),
+            has_tick_written: AtomicBool::new(false),
             has_warned_of_stuck_alarm: AtomicBool::new(false),
         }
+    }
+
+    /// Records that a `StoredApp` has applied a tick, before its outcome is reported.
+    pub(super) fn record_tick(&self, has_writes: bool) {
+        self.has_tick_written.store(has_writes, Ordering::Release);
     }
 
     /// Sets or clears the alarm and the next expiry of a request ID. Returns `true` if the caller
@@ -149,16 +157,28 @@ impl LeaderClock {
         }
 
         // If the tick is rejected or lost, the alarm stays set and the next call retries.
-        let outcome = node.submit(envelope::tick(now).into()).await;
-        let is_stuck = matches!(outcome, Outcome::Committed(_)) && self.alarm.load() == alarm;
-        if is_stuck && !self.has_warned_of_stuck_alarm.swap(true, Ordering::Relaxed) {
+        let pause = match node.submit(envelope::tick(now).into()).await {
+            Outcome::Committed(_) => self.pause_after_tick(alarm, now, node),
+            _ => TICK_INTERVAL,
+        };
+        env.sleep(pause).await;
+    }
+
+    /// Returns the time until the next tick, after one that was sent at `time` for `alarm`.
+    fn pause_after_tick(&self, alarm: Option<GroupTime>, time: GroupTime, node: &Node) -> Duration {
+        let next_alarm = self.alarm.load();
+        if next_alarm != alarm || self.has_tick_written.load(Ordering::Acquire) {
+            let has_backlog = next_alarm.is_some_and(|next| next < time);
+            return if has_backlog { Duration::ZERO } else { TICK_INTERVAL };
+        }
+        if !self.has_warned_of_stuck_alarm.swap(true, Ordering::Relaxed) {
             slog::warn!(
-                env.log,
+                node.inner().env.log,
                 "`wake_at` is still in the past after a wake-up, so wake-ups will repeat: \
                  remove expired items in `on_time`"
             );
         }
-        env.sleep(if is_stuck { STUCK_ALARM_INTERVAL } else { TICK_INTERVAL }).await;
+        STUCK_ALARM_INTERVAL
     }
 }
 

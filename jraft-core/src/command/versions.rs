@@ -143,7 +143,7 @@ pub(super) fn check_marks(leader: &Member, marks: MarkUse) -> Result<(), Refusal
     }
     // Most replies need no marks, so only the first commands of a leader wait, and never for as
     // long as their timeout.
-    let max_age_ms = leader.node.options().request_timeout_ms / 2;
+    let max_age_ms = leader.node.inner().request_timeout().as_millis() as u64 / 2;
     match refusal {
         Refusal::Temporary(_) if leader.node.report().leader_age_ms < max_age_ms => Err(refusal),
         Refusal::Temporary(_) | Refusal::Final(_) => Ok(()),
@@ -190,7 +190,7 @@ const NO_SCHEMA: &str = "the group is new, and its first migration has not been 
 /// Waits for up to `request_timeout_ms` until `member` has applied the group's first migration.
 pub(super) async fn wait_for_schema(member: Member) -> Result<(), Rejection> {
     let node = member.node.inner();
-    let deadline = node.env.clock.now() + Duration::from_millis(node.options.request_timeout_ms);
+    let deadline = node.env.clock.now() + node.request_timeout();
     let mut backoff = Backoff::default();
     while member.forwarding.awaits_first_migration() {
         // Without a leader, the failure may be from before a restart with a fixed binary.

@@ -5,25 +5,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_spi::LogIndex;
-
 use super::node_impl::NodeImpl;
 use crate::worker::fsm::queue::FsmCommand;
-use crate::worker::fsm::waiters::{Limit, WaiterId, WhenApplied};
+use crate::worker::fsm::waiters::{Awaited, Limit, WaiterId, WhenApplied};
 
 /// The maximum interval between two checks of the deadlines.
 const MAX_EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl NodeImpl {
-    /// Runs `callback` on the FSM worker once `index` is applied. If the wait fails, the callback
+    /// Runs `callback` on the FSM worker once it is due. If the wait fails, the callback
     /// runs with an error, on any thread.
     pub(crate) fn when_applied(
         self: &Arc<Self>,
-        index: LogIndex,
+        awaited: impl Into<Awaited>,
         limit: Limit,
         callback: WhenApplied,
     ) -> WaiterId {
-        let inserted = self.fsm.waiters.insert(index, limit, callback);
+        let inserted = self.fsm.waiters.insert(awaited, limit, callback);
         if inserted.needs_wakeup {
             self.fsm.push(FsmCommand::RunWaiters);
         }
@@ -34,8 +32,7 @@ impl NodeImpl {
     }
 
     fn spawn_deadline_monitor(self: &Arc<Self>) {
-        let timeout = Duration::from_millis(self.options.request_timeout_ms);
-        let interval = (timeout / 4).min(MAX_EXPIRY_INTERVAL);
+        let interval = (self.request_timeout() / 4).min(MAX_EXPIRY_INTERVAL);
         let node = Arc::downgrade(self);
         let env = self.env.clone();
         self.env.spawn_on_loop("read timeouts", async move {

@@ -464,7 +464,7 @@ impl NodeDriver {
         let Some(last_term) = tasks.last().map(|task| task.id.term) else { return };
         self.send_to_fsm(FsmCommand::Orphans(tasks));
 
-        let timeout = Duration::from_millis(self.node.options.request_timeout_ms);
+        let timeout = self.node.request_timeout();
         let node = Arc::downgrade(&self.node);
         let timer = self.node.env.sleep(timeout);
         self.node.env.spawn_on_loop("orphan timeout", async move {

@@ -19,7 +19,7 @@ use jraft_consensus::setup::Setup;
 use jraft_consensus::snapshot::OpenedSnapshot;
 use jraft_consensus::snapshot::checkpoint::DatabaseState;
 use jraft_consensus::{NodeStatus, Rejection, Role};
-use jraft_spi::env::{BoxFuture, Env, SpawnTarget};
+use jraft_spi::env::{BoxFuture, Env, MonoTime, SpawnTarget};
 use jraft_spi::message::StartMethod;
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::snapshot::SnapshotStorage;
@@ -453,6 +453,19 @@ impl FsmHost for NodeImpl {
     fn set_applied(&self, index: LogIndex) {
         self.view.set_applied(index);
         self.metrics.fsm.record_applied(index, || self.env.clock.now());
+    }
+
+    fn now(&self) -> MonoTime {
+        self.env.clock.now()
+    }
+
+    fn run_waiters_at(&self, time: MonoTime) {
+        let timer = self.env.clock.sleep_until(time);
+        let fsm = Arc::clone(&self.fsm);
+        self.env.spawn_on_loop("long reads", async move {
+            timer.await;
+            fsm.request_waiters();
+        });
     }
 
     fn is_shutting_down(&self) -> bool {

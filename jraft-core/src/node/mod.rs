@@ -45,6 +45,7 @@ pub(crate) use self::limits::{Charge, LimitSettings, ProcessLimits};
 pub(crate) use self::metrics::calls::{CallName, CallTimer, Calls, CallsCell};
 pub(crate) use self::node_impl::{ExtractCommand, NodeImpl};
 pub(crate) use self::overload::LastOverload;
+pub(crate) use self::query::STATE_MACHINE_IS_BUSY;
 #[cfg(feature = "sim")]
 pub use self::snapshot::export::copy_state;
 pub(crate) use self::snapshot::{export::Spills, progress::ListedTransfer};

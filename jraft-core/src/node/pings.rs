@@ -74,8 +74,7 @@ impl Pings {
             let result = match response {
                 // An error response shows that the link works, too.
                 Ok(_) | Err(RpcError::Remote(_)) => {
-                    let millis = clock.now().since(sent_at).as_millis() as u64;
-                    PingResult::Response(Duration::from_millis(millis - millis % RESOLUTION_MS))
+                    PingResult::Response(clock.now().since(sent_at))
                 }
                 Err(_) => PingResult::Failure,
             };
@@ -107,11 +106,16 @@ impl PingSampler {
         let voters = node.view.with_status(|status| {
             if status.role.is_active() { status.conf.peers().to_vec() } else { Vec::new() }
         });
+        // A throttled process sends a ping only while it runs, so the ping misses the pauses that
+        // delay each call.
+        let lag = node.timers.recent_lag(node.env.clock.now());
         let mut round_trips = RoundTrips::new();
         let mut is_complete = true;
         for voter in voters.into_iter().filter(|voter| *voter != node.id.peer) {
             match node.event_loop.pings.sample(node, &voter) {
-                Some(PingResult::Response(time)) => round_trips.push((voter, Some(time))),
+                Some(PingResult::Response(time)) => {
+                    round_trips.push((voter, Some(rounded(time.max(lag)))))
+                }
                 Some(PingResult::Failure) => round_trips.push((voter, None)),
                 None => is_complete = false,
             }
@@ -123,4 +127,9 @@ impl PingSampler {
             node.inbox.send(Event::Pings(round_trips));
         }
     }
+}
+
+fn rounded(round_trip: Duration) -> Duration {
+    let millis = round_trip.as_millis() as u64;
+    Duration::from_millis(millis - millis % RESOLUTION_MS)
 }

@@ -2,7 +2,6 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
-use std::time::Duration;
 
 use jraft_consensus::Rejection;
 use jraft_spi::{LogIndex, RaftError, Status};
@@ -10,17 +9,20 @@ use tokio::sync::oneshot;
 
 use super::node_impl::NodeImpl;
 use crate::rejection;
-use crate::worker::fsm::waiters::{Limit, WaiterId};
+use crate::worker::fsm::waiters::{Awaited, Limit, WaiterId};
+
+/// Why a read has timed out although its index is applied.
+pub(crate) const STATE_MACHINE_IS_BUSY: &str =
+    "the state machine of this member is busy, and has not run the read yet";
 
 impl NodeImpl {
     /// Returns the limit of a read that starts now: `request_timeout_ms`.
     pub(crate) fn read_limit(&self) -> Limit {
-        let timeout = Duration::from_millis(self.options.request_timeout_ms);
-        Limit::Deadline(self.env.clock.now() + timeout, |index, applied| {
+        Limit::Deadline(self.env.clock.now() + self.request_timeout(), |index, applied| {
             let message = if index > applied {
                 format!("this member has not applied entry {index} yet (applied index {applied})")
             } else {
-                "the state machine of this member is busy, and has not run the read yet".to_owned()
+                STATE_MACHINE_IS_BUSY.to_owned()
             };
             Status::new(RaftError::ETIMEDOUT, message)
         })
@@ -35,10 +37,10 @@ impl NodeImpl {
         self.query_when_applied(index, self.read_limit(), || Ok(f())).result().await
     }
 
-    /// Runs `query` on the FSM worker once `index` is applied. A panic continues in the caller.
+    /// Runs `query` on the FSM worker once it is due. A panic continues in the caller.
     pub(crate) fn query_when_applied<T: Send + 'static>(
         self: &Arc<Self>,
-        index: LogIndex,
+        awaited: impl Into<Awaited>,
         limit: Limit,
         query: impl FnOnce() -> Result<T, Status> + Send + 'static,
     ) -> PendingQuery<'_, T> {
@@ -47,7 +49,7 @@ impl NodeImpl {
         let callback = move |result: Result<(), Status>| {
             drop(sender.send(catch_unwind(AssertUnwindSafe(|| result.and_then(|()| query())))));
         };
-        let id = self.when_applied(index, limit, Box::new(callback));
+        let id = self.when_applied(awaited, limit, Box::new(callback));
         PendingQuery { node: self, id, receiver }
     }
 }

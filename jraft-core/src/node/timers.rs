@@ -16,6 +16,7 @@ use jraft_consensus::diagnosis::trace::ElectionEvent;
 use jraft_consensus::effect::{TimerAction, TimerKind};
 use jraft_consensus::event::Event;
 use jraft_consensus::setup::Timing;
+use jraft_spi::env::MonoTime;
 use jraft_spi::sim::threshold;
 use jraft_spi::{NodeId, NodeOptions};
 
@@ -115,6 +116,11 @@ impl NodeTimers {
     /// Returns the recent occasions on which the event loop ran timers late.
     pub(super) fn late_wakeups(&self) -> Vec<LateWakeup> {
         self.timer.late_wakeups()
+    }
+
+    /// Returns by how much the event loop has recently run timers late, on average.
+    pub(super) fn recent_lag(&self, now: MonoTime) -> Duration {
+        self.timer.recent_lag(now)
     }
 
     pub(crate) fn destroy(&self) {

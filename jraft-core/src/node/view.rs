@@ -37,6 +37,8 @@ pub(crate) struct ViewCell {
     group_clock_offset: AtomicU64,
     /// See [`NodeState::commit_latency_ms`].
     commit_latency_ms: AtomicU32,
+    /// The number of voters and learners.
+    member_count: AtomicU32,
     /// Bytes written for the snapshot in progress.
     snapshot_bytes: Arc<AtomicU64>,
     /// Whether a watch on `ViewData::all_changes` was ever created. Until then, `set_applied` has
@@ -110,6 +112,7 @@ impl ViewCell {
             common_app_version: AtomicU32::new(data.common_version.app_version),
             group_clock_offset: AtomicU64::new(NO_GROUP_CLOCK),
             commit_latency_ms: AtomicU32::new(0),
+            member_count: AtomicU32::new(0),
             data: Mutex::new(data),
             applied: AtomicU64::new(0),
             snapshot_bytes,
@@ -150,6 +153,8 @@ impl ViewCell {
             data.status.conf = data.conf.conf.clone();
             data.status.old_conf = data.conf.old_conf.clone();
             data.status.history_id = data.conf.history_id;
+            let members = data.conf.conf.peers().len() + data.conf.conf.learners().len();
+            self.member_count.store(members as u32, Ordering::Relaxed);
             changed = true;
         }
         if !Arc::ptr_eq(&data.common_version, state.common_version()) {
@@ -219,6 +224,11 @@ impl ViewCell {
     /// Returns how long the links and disks take to commit an entry and to persist it here.
     pub(crate) fn commit_latency(&self) -> Duration {
         Duration::from_millis(self.commit_latency_ms.load(Ordering::Relaxed).into())
+    }
+
+    /// Returns the number of voters and learners.
+    pub(crate) fn member_count(&self) -> usize {
+        self.member_count.load(Ordering::Relaxed) as usize
     }
 
     pub(crate) fn common_protocol_version(&self) -> u32 {

@@ -85,6 +85,11 @@ impl Timer {
         self.owner.0.state.lock().lag_tracker.late_wakeups()
     }
 
+    /// Returns by how much the jobs of the last seconds were late on average (see `lag.rs`).
+    pub(crate) fn recent_lag(&self, now: MonoTime) -> Duration {
+        self.owner.0.state.lock().lag_tracker.recent_lag(now)
+    }
+
     /// Returns the number of pending jobs.
     pub fn pending(&self) -> usize {
         self.owner.0.state.lock().pending()

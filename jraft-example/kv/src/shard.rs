@@ -48,10 +48,7 @@ impl StoredApp for Shard {
         db: &rows::Transaction,
         _version: u32,
     ) -> Result<Option<GroupTime>, ApplyError> {
-        // The library wakes less often if the time stays the same, as it would while many keys with
-        // one deadline are deleted.
-        let Header { time, next_deadline, .. } = Header::read(db)?;
-        Ok(next_deadline.map(|next| GroupTime(next.max(time.saturating_add(1)))))
+        Ok(Header::read(db)?.next_deadline.map(GroupTime))
     }
 }
 

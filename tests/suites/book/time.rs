@@ -70,9 +70,10 @@ impl StoredApp for Leases {
 
     fn migrate(&self, db: &Transaction, _version: u32) -> Result<(), ApplyError> {
         Ok(db.execute_batch(
-            "CREATE TABLE leases(name TEXT PRIMARY KEY, expiry INT, term INT);
+            "CREATE TABLE leases(name TEXT PRIMARY KEY, expiry INT);
              CREATE INDEX by_expiry ON leases(expiry);
-             CREATE INDEX by_term ON leases(term);",
+             CREATE TABLE grace(term INT, until INT);
+             INSERT INTO grace VALUES(0, 0);",
         )?)
     }
 
@@ -83,22 +84,26 @@ impl StoredApp for Leases {
         name: String,
     ) -> Result<Vec<String>, ApplyError> {
         let expiry = (context.time + self.ttl).as_millis();
-        let term = context.id.term.0.cast_signed();
-        db.execute("REPLACE INTO leases VALUES(?1, ?2, ?3)", (name, expiry, term))?;
+        db.execute("REPLACE INTO leases VALUES(?1, ?2)", (name, expiry))?;
         Ok(live_names(db)?)
     }
 
     fn on_time(&self, db: &Transaction, context: &ApplyContext) -> Result<(), ApplyError> {
-        let expiry = (context.time + self.ttl).as_millis();
+        // No lease expires within one `ttl` after a leader change.
+        let until = (context.time + self.ttl).as_millis();
         let term = context.id.term.0.cast_signed();
-        let extend = "UPDATE leases SET expiry = max(expiry, ?1), term = ?2 WHERE term < ?2";
-        db.execute(extend, (expiry, term))?;
-        db.execute("DELETE FROM leases WHERE expiry <= ?1", [context.time.as_millis()])?;
+        db.execute("UPDATE grace SET term = ?1, until = ?2 WHERE term < ?1", (term, until))?;
+        db.execute(
+            "DELETE FROM leases WHERE name IN (
+               SELECT name FROM leases WHERE expiry <= (SELECT ?1 FROM grace WHERE until <= ?1)
+               ORDER BY expiry LIMIT 200)",
+            [context.time.as_millis()],
+        )?;
         Ok(())
     }
 
     fn wake_at(&self, db: &Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
-        let sql = "SELECT min(expiry) FROM leases";
+        let sql = "SELECT max(until, (SELECT min(expiry) FROM leases)) FROM grace";
         let first: Option<i64> = db.query_row(sql, [], |row| row.get(0))?;
         Ok(first.map(GroupTime::from_millis))
     }
@@ -117,16 +122,69 @@ async fn stored_lease_expires_and_is_extended_in_a_new_term() -> TestResult {
     service.handle().wait_for(|db| live_names(db).unwrap().is_empty().then_some(())).await?;
     service.shutdown().await?;
 
-    let expiry_of_old = |db: &jraft_db::sqlite::View| {
-        db.query_row("SELECT expiry FROM leases WHERE name = 'old'", [], |row| row.get::<_, i64>(0))
-    };
-    let service = start(Duration::from_secs(3600)).await?;
+    let service = start(Duration::from_secs(1)).await?;
     service.handle().propose("old".to_owned()).await?;
-    let first_expiry = service.handle().try_read(expiry_of_old).await?;
     service.shutdown().await?;
 
-    let service = start(Duration::from_secs(7200)).await?;
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    let service = start(Duration::from_secs(3600)).await?;
     assert_eq!(service.handle().propose("new".to_owned()).await?, ["new", "old"]);
-    assert!(service.handle().try_read(expiry_of_old).await? >= first_expiry + 3_600_000);
     Ok(service.shutdown().await?)
+}
+
+/// [`Leases`] in a database that starts with this many expired ones, which all have one deadline.
+struct ExpiredLeases(u32);
+
+impl ExpiredLeases {
+    const LEASES: Leases = Leases { ttl: Duration::ZERO };
+
+    /// At one call of `on_time` per second, 200 leases would expire in each.
+    async fn wait_until_all_are_deleted(self, timeout: Duration) -> TestResult {
+        let dir = tempfile::tempdir()?;
+        let runtime = Runtime::builder().in_memory(&Network::new()).build()?;
+        let builder = RaftGroupService::builder("leases", "a:1").initial_conf("a:1");
+        let service = builder.runtime(&runtime).data_dir(dir.path()).start_stored(self).await?;
+        let is_empty = |db: &jraft_db::sqlite::View| {
+            let has_lease = db.prepare("SELECT 1 FROM leases").unwrap().exists([]).unwrap();
+            (!has_lease).then_some(())
+        };
+        tokio::time::timeout(timeout, service.handle().wait_for(is_empty)).await??;
+        Ok(service.shutdown().await?)
+    }
+}
+
+impl StoredApp for ExpiredLeases {
+    type Store = Sqlite;
+    type Command = ();
+    type Reply = ();
+
+    fn migrate(&self, db: &Transaction, version: u32) -> Result<(), ApplyError> {
+        Self::LEASES.migrate(db, version)?;
+        let insert = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?1)
+                      INSERT INTO leases SELECT i, 1 FROM n";
+        Ok(db.execute(insert, [self.0]).map(drop)?)
+    }
+
+    fn apply(&self, _: &Transaction, _: &ApplyContext, (): ()) -> Result<(), ApplyError> {
+        Ok(())
+    }
+
+    fn on_time(&self, db: &Transaction, context: &ApplyContext) -> Result<(), ApplyError> {
+        Self::LEASES.on_time(db, context)
+    }
+
+    fn wake_at(&self, db: &Transaction, version: u32) -> Result<Option<GroupTime>, ApplyError> {
+        Self::LEASES.wake_at(db, version)
+    }
+}
+
+#[tokio::test]
+async fn batches_of_expired_leases_follow_each_other_at_once() -> TestResult {
+    ExpiredLeases(15_000).wait_until_all_are_deleted(Duration::from_secs(60)).await
+}
+
+#[tokio::test]
+#[ignore = "takes several seconds"]
+async fn all_of_150_000_leases_with_one_deadline_expire() -> TestResult {
+    ExpiredLeases(150_000).wait_until_all_are_deleted(Duration::from_secs(300)).await
 }

@@ -14,7 +14,7 @@ use jraft_core::members::Endpoint;
 
 use super::status::{self, ClusterStatus, Monitor};
 use super::survey::Survey;
-use crate::client::{DEFAULT_TIMEOUT, Router};
+use crate::client::Router;
 use crate::directory::{Directory, parse_addresses};
 use crate::error::{Error, Result, ensure, list};
 use crate::placement::{Change, Group, Placement, PlacementApp, Version};
@@ -71,7 +71,7 @@ impl Admin {
 
     pub(crate) fn with_seeds(runtime: &Runtime, seeds: BTreeSet<Endpoint>) -> Self {
         let directory = Directory::new(runtime, seeds, None);
-        let placement_group = Router::new(&directory, DEFAULT_TIMEOUT);
+        let placement_group = Router::new(&directory, /* timeout */ None);
         Self {
             directory,
             placement_group,

@@ -92,7 +92,7 @@ impl Host {
             listen,
             options,
             data,
-            placement_group: Router::new(&directory, DEFAULT_TIMEOUT / 2),
+            placement_group: Router::new(&directory, Some(DEFAULT_TIMEOUT / 2)),
             placement: Watch::default(),
             replicas: Mutex::default(),
             imports: Mutex::default(),

@@ -1,12 +1,14 @@
 //! Changes that are not in the file yet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::Range;
 
 use bytes::Bytes;
 use jraft_core::GroupId;
 use rpds::RedBlackTreeMapSync as Map;
+
+use super::file_view::Batch;
 
 /// The memory that a change takes besides its key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 192;
@@ -67,7 +69,7 @@ impl Buffer {
             return;
         }
         self.written_bytes += CHANGE_OVERHEAD_BYTES + range.start.len() + range.end.len();
-        while let Some(key) = self.next_key(&range, /* is_reverse */ false).cloned() {
+        for (key, _) in self.read_batch(&range, /* is_reverse */ false, usize::MAX).rows {
             self.rows.remove_mut(&key);
         }
 
@@ -93,13 +95,23 @@ impl Buffer {
         last.map(|(start, end)| start.clone()..end.clone())
     }
 
-    /// Returns the first or the last key of `rows` in `range`, which must not be empty.
-    pub(super) fn next_key(&self, range: &Range<Bytes>, is_reverse: bool) -> Option<&Bytes> {
+    /// Returns up to `max_rows` of `rows` from the start of `range`, or from its end. The range
+    /// must not be empty.
+    pub(super) fn read_batch(
+        &self,
+        range: &Range<Bytes>,
+        is_reverse: bool,
+        max_rows: usize,
+    ) -> Batch<Option<Bytes>> {
         // An iterator allocates, and most buffers of a scan are empty.
-        self.rows.first()?;
+        if self.rows.is_empty() {
+            return Batch { rows: VecDeque::new(), is_last: true };
+        }
         let bounds = (Included(&range.start[..]), Excluded(&range.end[..]));
-        let mut rows = self.rows.range::<[u8], _>(bounds);
-        let row = if is_reverse { rows.next_back() } else { rows.next() };
-        row.map(|(key, _)| key)
+        let mut cursor = self.rows.range::<[u8], _>(bounds);
+        let next = || if is_reverse { cursor.next_back() } else { cursor.next() };
+        let clone = |(key, value): (&Bytes, &Option<Bytes>)| (key.clone(), value.clone());
+        let rows: VecDeque<_> = std::iter::from_fn(next).take(max_rows).map(clone).collect();
+        Batch { is_last: rows.len() < max_rows, rows }
     }
 }

@@ -50,7 +50,7 @@ fn displace_blocked(
     let mut remaining = Buffer::default();
     for (start, end) in &changes.cleared {
         let range = start.clone()..end.clone();
-        let is_blocked = displaced.next_key(&range, /* is_reverse */ false).is_some()
+        let is_blocked = !displaced.read_batch(&range, /* is_reverse */ false, 1).rows.is_empty()
             || unless_corrupt(file.read_for_deletion(&range))?.is_none();
         if is_blocked { &mut *displaced } else { &mut remaining }.clear(range);
     }

@@ -32,10 +32,11 @@ pub(super) struct FileView {
     _redb: Arc<dyn Send + Sync>,
 }
 
-/// Consecutive rows of the file. Unlike a cursor of redb, they keep no page from being reused.
+/// Consecutive rows of the file or of a buffer. Unlike a cursor of redb, they keep no page from
+/// being reused.
 #[derive(Default)]
-pub(super) struct Batch {
-    pub(super) rows: VecDeque<Row>,
+pub(super) struct Batch<V = Bytes> {
+    pub(super) rows: VecDeque<(Bytes, V)>,
     /// Whether the range is known to have no further rows.
     pub(super) is_last: bool,
 }

@@ -1,5 +1,6 @@
 //! Stops the reads of a view: when their caller leaves, or when they exceed a limit.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -62,6 +63,8 @@ pub(super) struct ViewControl {
     file: RwLock<Option<Arc<FileView>>>,
     /// Never held during I/O.
     state: Mutex<State>,
+    /// Whether the view was added to [`Reads`].
+    pub(super) has_reads: AtomicBool,
 }
 
 #[derive(Default)]
@@ -91,7 +94,8 @@ impl Timer {
 
 impl ViewControl {
     pub(super) fn new(file: Arc<FileView>) -> Arc<Self> {
-        Arc::new(Self { file: RwLock::new(Some(file)), state: Mutex::default() })
+        let file = RwLock::new(Some(file));
+        Arc::new(Self { file, state: Mutex::default(), has_reads: AtomicBool::new(false) })
     }
 
     /// Fails if the view is interrupted. Called before each row is read.

@@ -91,6 +91,7 @@ mod interrupt;
 mod layout;
 mod pacing;
 mod placement;
+mod scan;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -112,8 +113,9 @@ use self::buffer::Buffer;
 use self::database::Database;
 pub(crate) use self::layout::has_files;
 use self::placement::{Placement, delete_rows};
+pub use self::scan::Scan;
 pub use self::transaction::Transaction;
-pub use self::view::{Scan, View};
+pub use self::view::View;
 use crate::files::{ExportHeader, IMPORT_BATCH_BYTES, not_diverged, read_field, write_field};
 
 /// The first line of an export. The key and the value of each row follow, as fields.
@@ -283,6 +285,11 @@ impl Store for Rows {
 
     fn end_read(view: &View) -> io::Result<()> {
         view.control.check_fault().map_err(|error| view.hide_repaired(error))
+    }
+
+    fn is_reusable(view: &View) -> bool {
+        // A clone or a scan that the read has kept would share the interrupt of the next one.
+        Arc::strong_count(&view.control) == 1 && view.control.check().is_ok()
     }
 
     fn verify(view: &View) -> io::Result<()> {

@@ -16,9 +16,10 @@ use super::bad_page::is_corruption;
 use super::buffer::Buffer;
 use super::change::Change;
 use super::database::Database;
-use super::file_view::{Batch, FileView, MAX_BATCH_ROWS, Row};
+use super::file_view::FileView;
 use super::group_range;
 use super::interrupt::{Interruption, ViewControl};
+use super::scan::Scan;
 use super::transaction::Transaction;
 
 /// A consistent state of the rows of one group, in the lexicographic order of their keys.
@@ -62,12 +63,12 @@ impl View {
 
     /// Returns the rows whose keys are in `range`.
     pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Scan {
-        Scan { view: self.clone(), range: self.full_range(range), cursor: Cursor::default() }
+        Scan::new(self, self.full_range(range))
     }
 
     /// Returns the rows whose keys start with `prefix`. An empty prefix returns all rows.
     pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Scan {
-        Scan { view: self.clone(), range: self.prefix_range(prefix), cursor: Cursor::default() }
+        Scan::new(self, self.prefix_range(prefix))
     }
 
     /// Returns a transaction that starts from this state and is never committed, to compute what
@@ -78,8 +79,10 @@ impl View {
 
     /// Implements [`Store::start_read`](jraft_core::store::Store::start_read).
     pub(super) fn start_read(&self) -> Interrupt {
-        let written_bytes = self.database.access.written_bytes.load(Ordering::Relaxed);
-        self.database.reads.lock().add(&self.control, written_bytes);
+        if !self.control.has_reads.swap(true, Ordering::Relaxed) {
+            let written_bytes = self.database.access.written_bytes.load(Ordering::Relaxed);
+            self.database.reads.lock().add(&self.control, written_bytes);
+        }
         let control = Arc::downgrade(&self.control);
         Box::new(move || {
             if let Some(control) = control.upgrade() {
@@ -142,7 +145,10 @@ impl View {
         self.full_key(start)..end
     }
 
-    fn read_file<T>(&self, read: impl FnOnce(&FileView) -> io::Result<T>) -> io::Result<T> {
+    pub(super) fn read_file<T>(
+        &self,
+        read: impl FnOnce(&FileView) -> io::Result<T>,
+    ) -> io::Result<T> {
         self.control.read_file(|file| self.database.fail_on_error(|| read(file)))
     }
 
@@ -178,126 +184,8 @@ pub(super) fn successor(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
-/// An iterator over keys and values, in either direction. Later writes do not affect it.
-///
-/// Its cost is that of the rows that it returns, and of the single deletions between them that are
-/// still in the buffer. An item is an error in the same cases as [`View::get`], and is then the
-/// last.
-pub struct Scan {
-    view: View,
-    /// The keys that remain.
-    range: Range<Bytes>,
-    cursor: Cursor,
-}
-
-/// The rows of the file that a scan has read ahead.
-#[derive(Default)]
-struct Cursor {
-    is_reverse: bool,
-    batch: Batch,
-    /// The limit of the last batch. It starts small, because many scans want only one row.
-    max_rows: usize,
-}
-
-impl Scan {
-    fn advance(&mut self, is_reverse: bool) -> io::Result<Option<Row>> {
-        while !self.range.is_empty() {
-            self.view.control.check()?;
-            let (key_in_file, mut value) = self.peek_file(is_reverse)?.unzip();
-            let buffers = self.view.buffers.get_mut();
-            let next_keys =
-                buffers.each_ref().map(|buffer| buffer.next_key(&self.range, is_reverse).cloned());
-            let candidates = next_keys.iter().flatten().cloned().chain(key_in_file);
-            let Some(key) = nearest(candidates, is_reverse) else { break };
-
-            // The keys for which this step finds the result.
-            let mut done = key.clone()..successor(&key);
-            let mut next_written: Option<Bytes> = None;
-            // The newest buffer that has written or cleared the key determines its value.
-            for (buffer, next_key) in buffers.iter().zip(next_keys) {
-                next_written = nearest(next_written.into_iter().chain(next_key), is_reverse);
-                if let Some(written) = buffer.rows.get(&key) {
-                    value.clone_from(written);
-                    break;
-                }
-                if let Some(cleared) = buffer.cleared_around(&key) {
-                    done = cleared;
-                    value = None;
-                    self.cursor = Cursor::default();
-                    // Rows may have been written into the range since.
-                    if let Some(next) = next_written {
-                        done = done.start.max(successor(&next))..done.end.min(next);
-                    }
-                    break;
-                }
-            }
-
-            if is_reverse {
-                self.range.end = done.start;
-            } else {
-                self.range.start = done.end;
-            }
-            if let Some(value) = value {
-                return Ok(Some((key.slice(self.view.prefix.len()..), value)));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Returns the next row of the file among the remaining keys.
-    fn peek_file(&mut self, is_reverse: bool) -> io::Result<Option<Row>> {
-        let Self { view, range, cursor } = self;
-        if cursor.is_reverse != is_reverse {
-            *cursor = Cursor { is_reverse, ..Cursor::default() };
-        }
-        while cursor.batch.rows.front().is_some_and(|(key, _)| !range.contains(key)) {
-            cursor.batch.rows.pop_front();
-        }
-        if cursor.batch.rows.is_empty() && !cursor.batch.is_last {
-            let max_rows = (4 * cursor.max_rows).clamp(1, MAX_BATCH_ROWS);
-            cursor.batch = view.read_file(|file| file.read_batch(range, is_reverse, max_rows))?;
-            cursor.max_rows = max_rows;
-        }
-        Ok(cursor.batch.rows.front().cloned())
-    }
-
-    fn next_item(&mut self, is_reverse: bool) -> Option<io::Result<Row>> {
-        let result = self.advance(is_reverse);
-        if result.is_err() {
-            // A caller that skips errors must not loop forever.
-            self.range = Range::default();
-        }
-        result.transpose()
-    }
-}
-
-/// Returns the key that a scan in the given direction reaches first.
-fn nearest(keys: impl Iterator<Item = Bytes>, is_reverse: bool) -> Option<Bytes> {
-    if is_reverse { keys.max() } else { keys.min() }
-}
-
-impl Iterator for Scan {
-    type Item = io::Result<(Bytes, Bytes)>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        self.next_item(/* is_reverse */ false)
-    }
-}
-
-impl DoubleEndedIterator for Scan {
-    fn next_back(&mut self) -> Option<Self::Item> {
-        self.next_item(/* is_reverse */ true)
-    }
-}
-
 impl fmt::Debug for View {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "View({:?})", self.prefix)
-    }
-}
-
-impl fmt::Debug for Scan {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Scan({:?})", self.range)
     }
 }

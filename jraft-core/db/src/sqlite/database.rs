@@ -268,6 +268,7 @@ impl Database {
     }
 
     pub(super) fn maintain(&self, is_low_on_space: bool) -> io::Result<()> {
+        self.release_memory()?;
         self.remove_uncommitted_frames(self.begin()?.writer())?;
         let is_wal_small = self.truncate_large_wal(is_low_on_space)?;
         // A corrupt database continues to serve, but its pages stay where they are.
@@ -281,6 +282,13 @@ impl Database {
             self.compact().or_else(|error| self.skip_table_with_stale_index(error))?;
         }
         Ok(())
+    }
+
+    /// Frees what only a busy group needs, because a process may have thousands of groups.
+    fn release_memory(&self) -> io::Result<()> {
+        self.readers.close_surplus();
+        let shrink_cache = |db: &Connection| db.execute_batch("PRAGMA shrink_memory");
+        self.begin()?.writer().unrestricted(shrink_cache).map_err(io_error)
     }
 
     /// Returns `false` if a read outlasts `timeout`.

@@ -514,6 +514,10 @@ impl Store for Sqlite {
         view.end_read()
     }
 
+    fn is_reusable(view: &View) -> bool {
+        view.is_reusable()
+    }
+
     fn slowest_statement(transaction: &Transaction) -> Option<String> {
         transaction.writer().profile.slowest_statement()
     }

@@ -18,7 +18,8 @@ use super::profile::Profile;
 use super::rules::Rules;
 use super::{sql, virtual_tables};
 
-const MAX_IDLE_CONNECTIONS: usize = 4;
+/// The number of unused connections that outlast a round of maintenance.
+const KEPT_CONNECTIONS: usize = 4;
 /// How many instructions SQLite executes between two checks for an interrupt. No query is shorter,
 /// so all later ones fail too. `sqlite3_interrupt` would end only the running ones.
 const INTERRUPT_CHECK_INTERVAL: i32 = 4;
@@ -36,6 +37,9 @@ pub struct View {
     /// `None` only in the destructor.
     reader: Option<Reader>,
     read: Arc<Read>,
+    /// Lives as long as the handler that checks for an interrupt. With an older rusqlite, a read
+    /// can replace that.
+    handler: Weak<Arc<Read>>,
     readers: Weak<Readers>,
 }
 
@@ -119,6 +123,15 @@ impl View {
         Ok(())
     }
 
+    /// Returns whether the last read has left the connection as it found it.
+    pub(super) fn is_reusable(&self) -> bool {
+        !self.read.is_interrupted.load(Ordering::Relaxed)
+            && self.handler.strong_count() > 0
+            && !self.is_autocommit()
+            && !self.is_busy()
+            && check_pages_of(self).is_ok()
+    }
+
     pub(super) fn slowest_statement(&self) -> Option<String> {
         self.reader().profile.slowest_statement()
     }
@@ -172,7 +185,7 @@ impl Drop for View {
     }
 }
 
-/// Opens the views of one database file, and keeps a few connections for reuse.
+/// Opens the views of one database file, and keeps their connections for reuse.
 #[derive(Debug)]
 pub(super) struct Readers {
     connector: Connector,
@@ -198,13 +211,17 @@ impl Readers {
 
     pub(super) fn view(self: &Arc<Self>) -> io::Result<View> {
         let read = Arc::new(Read::default());
-        let reader = self.begin(Arc::clone(&read)).map_err(|error| self.connector.io_error(error));
+        let checked_read = Arc::new(Arc::clone(&read));
+        let handler = Arc::downgrade(&checked_read);
+        let reader = self
+            .begin(move || checked_read.check_interrupt())
+            .map_err(|error| self.connector.io_error(error));
         let reader = reader.inspect_err(|error| self.remember_corruption(error))?;
         let mut reads = self.reads.lock();
         reads.retain(|read| read.strong_count() > 0);
         reads.push(Arc::downgrade(&read));
         drop(reads);
-        Ok(View { reader: Some(reader), read, readers: Arc::downgrade(self) })
+        Ok(View { reader: Some(reader), read, handler, readers: Arc::downgrade(self) })
     }
 
     /// Fails if any connection has met a bad page, or a view a malformed one.
@@ -239,7 +256,16 @@ impl Readers {
         self.idle.lock().clear();
     }
 
-    fn begin(&self, read: Arc<Read>) -> Result<Reader> {
+    /// Closes the connections that a burst of reads has left. Opening one parses the schema.
+    pub(super) fn close_surplus(&self) {
+        let mut idle = self.idle.lock();
+        let count = idle.len().saturating_sub(KEPT_CONNECTIONS);
+        let surplus: Vec<_> = idle.drain(..count).collect();
+        drop(idle);
+        drop(surplus);
+    }
+
+    fn begin(&self, must_interrupt: impl FnMut() -> bool + Send + 'static) -> Result<Reader> {
         let idle = self.idle.lock().pop();
         let mut reader = match idle {
             Some(reader) => reader,
@@ -254,7 +280,6 @@ impl Readers {
         reader.rules.control(&reader.db, "BEGIN")?;
         // SQLite chooses the state at the first read, not at `BEGIN`.
         reader.db.prepare_cached("SELECT 1 FROM sqlite_schema")?.exists([])?;
-        let must_interrupt = move || read.check_interrupt();
         reader.db.progress_handler(INTERRUPT_CHECK_INTERVAL, Some(must_interrupt))?;
         Ok(reader)
     }
@@ -264,10 +289,8 @@ impl Readers {
         // The store does not see the errors of the application's queries. But unlike `ROLLBACK`,
         // this statement fails if any query of the transaction has found corruption.
         reader.rules.control(&reader.db, "COMMIT")?;
-        let is_reusable = !reader.db.is_busy();
-        let mut idle = self.idle.lock();
-        if is_reusable && idle.len() < MAX_IDLE_CONNECTIONS {
-            idle.push(reader);
+        if !reader.db.is_busy() {
+            self.idle.lock().push(reader);
         }
         Ok(())
     }

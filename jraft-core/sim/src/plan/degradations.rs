@@ -22,6 +22,10 @@ pub enum Degradation {
     SlowLeaderLinks,
     /// Each task of the leader's process waits 100 ms before it runs.
     StarvedLeader,
+    /// The leader's process runs for 20 ms after each pause of 400 ms.
+    ThrottledLeader,
+    /// The leader's process hangs for three election timeouts, which are ten times the default.
+    HungLeader,
     /// The fsyncs of all members take 1.2 s.
     SlowDisks,
     /// All round trips take 600 ms.
@@ -36,11 +40,15 @@ pub enum Degradation {
     OverloadWithShortTimeout,
     /// The members are offered four times as many commands as the leader's uplink can carry.
     LinkOverload,
+    /// Slow commands overload the group briefly. Bursts of fast ones follow, once a second.
+    Bursts,
+    /// One member keeps the group busy with large chunks of commands. The others propose a few.
+    Import,
 }
 
 impl Degradation {
     /// All variants.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 19] = [
         Self::LostLargePackets,
         Self::SlowLeaderDisk,
         Self::StalledStore,
@@ -49,6 +57,8 @@ impl Degradation {
         Self::BlockedPort,
         Self::SlowLeaderLinks,
         Self::StarvedLeader,
+        Self::ThrottledLeader,
+        Self::HungLeader,
         Self::SlowDisks,
         Self::LongLinks,
         Self::Overload,
@@ -56,12 +66,18 @@ impl Degradation {
         Self::PauseInOverload,
         Self::OverloadWithShortTimeout,
         Self::LinkOverload,
+        Self::Bursts,
+        Self::Import,
     ];
 
     /// Returns the number of remote clients that the phase uses.
     pub(crate) const fn remote_clients(self) -> usize {
         match self {
-            Self::StalledStore | Self::ClientOverload => 1,
+            Self::StalledStore
+            | Self::HungLeader
+            | Self::ClientOverload
+            | Self::Bursts
+            | Self::Import => 1,
             Self::PauseInOverload | Self::OverloadWithShortTimeout => 20,
             _ => 0,
         }
@@ -78,6 +94,8 @@ impl Degradation {
             Self::BlockedPort => "blocked-port",
             Self::SlowLeaderLinks => "slow-leader-links",
             Self::StarvedLeader => "starved-leader",
+            Self::ThrottledLeader => "throttled-leader",
+            Self::HungLeader => "hung-leader",
             Self::SlowDisks => "slow-disks",
             Self::LongLinks => "long-links",
             Self::Overload => "overload",
@@ -85,18 +103,24 @@ impl Degradation {
             Self::PauseInOverload => "pause-in-overload",
             Self::OverloadWithShortTimeout => "overload-with-short-timeout",
             Self::LinkOverload => "link-overload",
+            Self::Bursts => "bursts",
+            Self::Import => "import",
         }
     }
 }
 
-/// Returns a plan with default options, whose only fault is `degradation`.
+/// Returns a plan whose only fault is `degradation`. Its options are the defaults, unless that
+/// names one.
 pub fn plan_with_degradation(
     degradation: Degradation,
     nodes: usize,
     on_disk: bool,
     seed: u64,
 ) -> Plan {
-    let default = Plan::default();
+    let mut default = Plan::default();
+    if degradation == Degradation::HungLeader {
+        default.options.push(("election_timeout_ms".to_owned(), "10000".to_owned()));
+    }
     Plan {
         seed,
         nodes,

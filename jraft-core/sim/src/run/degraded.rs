@@ -3,6 +3,8 @@
 //!
 //! The other phases check progress once the faults have ended. This one checks it while they last.
 
+mod bursts;
+
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,6 +65,9 @@ pub(super) fn run(world: &Arc<World>, degradation: Degradation) {
         | Degradation::LinkOverload => {
             phase.check_overload();
         }
+        Degradation::HungLeader => phase.check_hang(),
+        Degradation::Bursts => phase.check_bursts(),
+        Degradation::Import => phase.check_import(),
         _ => phase.check_handover(),
     }
     world.heal();
@@ -132,12 +137,34 @@ impl Phase<'_> {
         }
         self.run_until(until + 6 * SECOND);
 
+        self.check_all_succeeded(&load, measured_at);
+        self.check_new_terms(term, 0);
+    }
+
+    /// Checks that the calls on a follower and of a remote client wait for the election of another
+    /// leader.
+    fn check_hang(&self) {
+        let load = SteadyLoad::new(&self.world.groups[0], /* padding */ 0);
+        let until = self.now() + REST_NANOS / 2;
+        for caller in [Caller::Member(self.follower(1)), self.client()] {
+            load.start_open_loop(caller, THINK_TIME * 10, until);
+        }
+        self.world.run_for(SECOND);
+        self.world.inject(&Action::Pause(self.leader, REST_NANOS / 1000));
+        self.world.run_for(REST_NANOS);
+        self.check_all_succeeded(&load, /* since */ 0);
+    }
+
+    /// Checks that the calls that have started `since` that time have all ended, and succeeded.
+    fn check_all_succeeded(&self, load: &SteadyLoad, since: u64) {
         let is_failed =
-            |call: &&EndedCall| call.started_at >= measured_at && call.ending != Ending::Succeeded;
+            |call: &&EndedCall| call.started_at >= since && call.ending != Ending::Succeeded;
         if let Some(call) = load.ended.lock().iter().find(is_failed) {
             self.fail(&format!("a call has failed: {call:?}"));
         }
-        self.check_new_terms(term, 0);
+        if load.pending() > 0 {
+            self.fail(&format!("{} calls have not ended", load.pending()));
+        }
     }
 
     /// Checks that admitted calls succeed, that the others are rejected, and that the group is back
@@ -244,6 +271,7 @@ impl Phase<'_> {
             Degradation::StarvedLeader => {
                 world.executor.set_policy(Policy::StarveNode(leader, 100_000))
             }
+            Degradation::ThrottledLeader => self.throttle_leader(),
             Degradation::Overload
             | Degradation::ClientOverload
             | Degradation::PauseInOverload
@@ -256,6 +284,15 @@ impl Phase<'_> {
                 world.set_net_profile(NetProfile { uplink, ..NetProfile::default() });
             }
             _ => {}
+        }
+    }
+
+    fn throttle_leader(&self) {
+        const PERIOD_NANOS: usize = 420_000_000;
+        for delay in (0..REST_NANOS).step_by(PERIOD_NANOS) {
+            let world = Arc::clone(self.world);
+            let pause = Action::Pause(self.leader, 400_000);
+            self.world.executor.schedule_after(delay, move || world.inject(&pause));
         }
     }
 
@@ -325,7 +362,7 @@ impl Phase<'_> {
 
     fn client(&self) -> Caller {
         let is_short = self.degradation == Degradation::OverloadWithShortTimeout;
-        let timeout = Duration::from_secs(if is_short { 1 } else { 10 });
+        let timeout = is_short.then_some(Duration::from_secs(1));
         let World { groups, transport, .. } = &**self.world;
         Caller::Client(steady_client(&groups[0], transport, self.follower(1), timeout))
     }

@@ -244,7 +244,9 @@ impl AttemptChecker {
         let checker = self.group.checker.lock();
         let jumped_at = checker.facts.nodes[self.pid.node].clock_jumped_at;
         let has_jumped = jumped_at.is_some_and(|at| at >= self.attempt.started_at);
-        let millis = checker.facts.options.request_timeout_ms;
+        let options = &checker.facts.options;
+        let timeout = options.request_timeout(Duration::from_millis(options.election_timeout_ms));
+        let millis = timeout.as_millis() as u64;
         if has_jumped { 0 } else { millis * 1_000_000 * MIN_TIMEOUT_PERCENT / 100 }
     }
 

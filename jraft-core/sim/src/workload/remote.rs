@@ -122,13 +122,14 @@ pub(crate) fn steady_client(
     group: &SimGroup,
     transport: &Transport,
     host: usize,
-    timeout: Duration,
+    timeout: Option<Duration>,
 ) -> GroupClient<SimApi> {
     let env = client_env(&group.executor, group.seed, /* rate_percent */ 100, Duration::ZERO);
     let rpc_client = transport.for_remote_client(host, &env);
     let runtime = Runtime::builder().env(env).build().expect("a custom `Env` needs no threads");
     let client = Client::with_rpc_client(&runtime, rpc_client, &transport.addresses());
-    let client = client.expect("the addresses must be valid").timeout(timeout);
+    let client = client.expect("the addresses must be valid");
+    let client = timeout.into_iter().fold(client, Client::timeout);
     client.group(group.id.as_str()).expect("the name of a group must be valid")
 }
 

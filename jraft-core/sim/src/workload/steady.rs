@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use jraft_core::Error;
 use jraft_core::client::GroupClient;
 use parking_lot::Mutex;
@@ -61,10 +62,22 @@ impl SteadyLoad {
 
     /// Makes `caller` wait for each result, and then for `pause`, until the time `until`.
     pub(crate) fn start_closed_loop(self: &Arc<Self>, caller: Caller, pause: Duration, until: u64) {
+        self.start_bursts(caller, /* len */ 1, pause, until);
+    }
+
+    /// Makes `caller` propose `len` commands at once, and wait for their results and then for
+    /// `pause`, until the time `until`.
+    pub(crate) fn start_bursts(
+        self: &Arc<Self>,
+        caller: Caller,
+        len: usize,
+        pause: Duration,
+        until: u64,
+    ) {
         let load = Arc::clone(self);
         self.spawn(async move {
             while load.now() < until {
-                load.call(&caller).await;
+                join_all((0..len).map(|_| load.call(&caller))).await;
                 load.group.executor.sleep(/* node */ None, pause).await;
             }
         });
@@ -87,6 +100,11 @@ impl SteadyLoad {
                 load.group.executor.sleep(/* node */ None, interval).await;
             }
         });
+    }
+
+    /// Returns the number of calls that have not ended.
+    pub(crate) fn pending(&self) -> u64 {
+        self.next_number.load(Ordering::Relaxed) - FIRST_NUMBER - self.ended.lock().len() as u64
     }
 
     async fn call(&self, caller: &Caller) {

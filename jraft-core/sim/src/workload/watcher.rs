@@ -99,7 +99,7 @@ impl Watcher {
         // succeeds in its last attempt, the first check of the state runs at its deadline, an
         // election timeout passes, and the next barrier fails after all retries.
         let limit_ms = 3 * MAX_READ_ATTEMPT_MS
-            + 2 * options.request_timeout_ms
+            + 2 * options.request_timeout(self.member.node().election_timeout()).as_millis() as u64
             + 2 * options.election_timeout_ms;
         let mut waited_ms = 0;
         while waited_ms <= limit_ms {

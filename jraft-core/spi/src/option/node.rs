@@ -1,5 +1,7 @@
 //! The top-level options of a node. Corresponds to SOFAJRaft's `NodeOptions`.
 
+use std::time::Duration;
+
 use super::{
     choice::{ApplyTaskMode, ReadOnlyOption},
     error::{OptionError, OptionRow, OptionWarning},
@@ -78,8 +80,9 @@ options! {
         /// NonBlocking).
         apply_task_mode: ApplyTaskMode = ApplyTaskMode::NonBlocking, Any;
         /// How long a member retries a command or a read while there is no leader, and waits for
-        /// its outcome or for a busy state machine (milliseconds; not in SOFAJRaft).
-        request_timeout_ms: u64 = 5000, 1..=JAVA_INT_MAX;
+        /// its outcome or for a busy state machine. 0 means 5 s, or more to allow for 5 election
+        /// timeouts and for 2.5 times `evaluation_timeout_ms` (milliseconds; not in SOFAJRaft).
+        request_timeout_ms: u64 = 0, 0..=JAVA_INT_MAX;
         /// How long one command of a `StoredApp` may use the database on the leader. A command that
         /// takes longer fails, and changes nothing. Other commands wait meanwhile. Migrations have
         /// no limit (milliseconds; not in SOFAJRaft).
@@ -136,6 +139,16 @@ impl NodeOptions {
             }
         }
         Ok(())
+    }
+
+    /// Returns the timeout that [`request_timeout_ms`](Self::request_timeout_ms) stands for, on a
+    /// node whose election timeout is currently `election_timeout`.
+    pub fn request_timeout(&self, election_timeout: Duration) -> Duration {
+        if self.request_timeout_ms > 0 {
+            return Duration::from_millis(self.request_timeout_ms);
+        }
+        let evaluation_timeout = Duration::from_millis(self.evaluation_timeout_ms);
+        MIN_DEFAULT_REQUEST_TIMEOUT.max(election_timeout * 5).max(evaluation_timeout * 5 / 2)
     }
 
     /// Lists all options in a stable order: top-level, then Raft, then runtime.
@@ -196,3 +209,4 @@ impl NodeOptions {
 }
 
 const MIN_HEARTBEAT_MS: u64 = 10;
+const MIN_DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -17,6 +17,7 @@ use super::evaluation::{self, StoredRound};
 use super::space::{FullDiskRetry, UntilDiskFull};
 use super::{Store, StoredApp, TransactionOf, ViewOf};
 use crate::app::read::Reader;
+use crate::app::views::{ViewSource, Views};
 use crate::command::wire::get_bytes;
 use crate::node::{AppPart, AppStatus, CallTimer, Node};
 use crate::service::Location;
@@ -120,12 +121,16 @@ impl<A: StoredApp> StoredDatabase<A> {
         let corruption = self.corruption.clone();
         let open = move || {
             let store = store.get().and_then(Weak::upgrade).ok_or_else(shutdown_status)?;
-            let view = corruption.watch(store.view()).map_err(read_error)?;
-            let interrupt = A::Store::start_read(&view);
-            Ok((view, interrupt))
+            corruption.watch(store.view()).map_err(read_error)
         };
-        let end = |view: &_| A::Store::end_read(view).map_err(read_error);
-        Reader::database(Arc::clone(&self.was_migrated), open, end, A::Store::slowest_query)
+        let source = ViewSource {
+            open: Box::new(open),
+            start_read: A::Store::start_read,
+            end_read: |view| A::Store::end_read(view).map_err(read_error),
+            is_reusable: A::Store::is_reusable,
+            slowest_query: A::Store::slowest_query,
+        };
+        Reader::Database(Arc::new(Views::new(source, Arc::clone(&self.was_migrated))))
     }
 
     pub(super) fn maintenance(&self) -> impl Fn() -> io::Result<()> + use<A> {

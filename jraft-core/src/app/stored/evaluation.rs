@@ -56,11 +56,18 @@ struct Failure {
     is_aborted: bool,
     /// See [`Recording::Paused`].
     is_paused: bool,
+    /// Whether it is `on_time` that has failed, so that the command has not run.
+    is_before_command: bool,
 }
 
 impl Failure {
     fn new(message: impl ToString, is_aborted: bool) -> Self {
-        Self { message: message.to_string(), is_aborted, is_paused: false }
+        Self {
+            message: message.to_string(),
+            is_aborted,
+            is_paused: false,
+            is_before_command: false,
+        }
     }
 
     /// Names the function that has failed, for a message that is not about the command itself.
@@ -111,7 +118,9 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         }
 
         match self.on_time(context, writes)? {
-            Err(failure) if failure.is_aborted => Ok(Err(failure)),
+            Err(failure) if failure.is_aborted => {
+                Ok(Err(Failure { is_before_command: true, ..failure }))
+            }
             // Only a command can repair the rows on which `on_time` fails.
             Ok(()) | Err(_) => self.apply(context, command, writes),
         }
@@ -246,6 +255,11 @@ impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
         }
         Ok(match result {
             Ok(reply) => Evaluation { writes, reply, ..Evaluation::default() },
+            // The command is not at fault, so a retry may succeed.
+            Err(Failure { message, is_before_command: true, .. }) => {
+                let status = Status::new(RaftError::EBUSY, truncated(&message));
+                Evaluation { rejection: Some(status), ..Evaluation::default() }
+            }
             Err(Failure { message, is_aborted, .. }) => {
                 let reply = encode_failure(truncated(&message));
                 Evaluation { writes, reply, ends_round: is_aborted, rejection: None }

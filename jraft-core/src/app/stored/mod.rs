@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 pub use self::backup::Backup;
 pub use self::store::{Call, CallKind, Recording, Store};
 pub use self::test_app::TestApp;
-pub use super::read::Interrupt;
+pub use super::views::Interrupt;
 use super::{AppHandle, Application};
 use crate::command::{CommandRequirements, Requirements};
 use crate::service::Location;
@@ -128,7 +128,9 @@ pub trait StoredApp: Send + Sync + 'static {
     /// command still runs**, so that one bad row cannot stop the group. If a command must never use
     /// an expired row, compare its expiry with `context.time` in `apply`.
     ///
-    /// A call that exceeds the time limit or rolls the transaction back also fails its command. If
+    /// Limit the rows that one call changes. If [`Self::wake_at`] is still in the past after a call
+    /// that has written something, the next follows at once. If a call exceeds the time limit or
+    /// rolls the transaction back, its command is rejected as [`Busy`](crate::Rejection::Busy). If
     /// that repeats, the leader skips this function for 10 to 60 seconds at a time.
     ///
     /// If only the command fails, the writes of this call stay.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
 
-use crate::app::read::Interrupt;
+use crate::app::views::Interrupt;
 use crate::command::sql::SqlResult;
 use crate::service::Location;
 use crate::state_machine::{ApplyError, GroupTime};
@@ -251,6 +251,19 @@ pub trait Store: Send + Sync + 'static {
         Self: Sized,
     {
         Ok(())
+    }
+
+    /// Returns whether `view` can serve another read, which is many times faster than opening a new
+    /// view. Default: `false`.
+    ///
+    /// Called after a read that has succeeded, and whose interrupt was dropped without a call. If
+    /// this returns `true`, [`start_read`](Self::start_read) may follow. Nothing that the earlier
+    /// read has done or kept may affect the next one, or be affected by it.
+    fn is_reusable(_view: &Self::View) -> bool
+    where
+        Self: Sized,
+    {
+        false
     }
 
     /// Returns the statement in which the last call of [`record`](Self::record) has spent the most

@@ -383,20 +383,87 @@ fn dropped_event_loop_fails_all_waiters() {
 }
 
 #[test]
-fn batch_of_slow_remote_queries_completes() {
+fn long_reads_leave_half_of_the_time_to_commands() {
+    const READ_MS: u64 = 20;
+    let (reads, writes) = in_virtual_time(async {
+        let host = TestHost { runtime: blocking_runtime() };
+        let service = host.builder("a:1", "a:1").start_app(Counter(0)).await.unwrap();
+        let handle = service.handle();
+        handle.propose(0).await.unwrap();
+        let (reads, writes) = (AtomicU64::new(0), AtomicU64::new(0));
+        let scan = |_: &Counter| block(sleep_ms(READ_MS));
+        // A read that waits for its index runs on the FSM worker, which may block in this test.
+        let first_scan = handle.read_after(handle.node().applied().next(), scan);
+        let (first_scan, write) = tokio::join!(biased; first_scan, handle.propose(0));
+        assert!(first_scan.is_ok() && write.is_ok());
+
+        let read = async |_| loop {
+            handle.read_local(scan).await.unwrap();
+            reads.fetch_add(1, Ordering::Relaxed);
+        };
+        let write = async {
+            loop {
+                handle.propose(1).await.unwrap();
+                writes.fetch_add(1, Ordering::Relaxed);
+                sleep_ms(1).await;
+            }
+        };
+        let readers = futures_util::future::join_all((0..4).map(read));
+        within(2000, futures_util::future::join(readers, write)).await;
+        host.runtime.shutdown().await.unwrap();
+        (reads.into_inner(), writes.into_inner())
+    });
+    assert!((40..=55).contains(&reads) && writes > 8 * reads, "{reads} reads, {writes} writes");
+}
+
+/// Sends queries that each wait for some milliseconds, all at once. Returns the milliseconds until
+/// the last is answered, and how often a query was started.
+fn run_remote_queries(delays_ms: impl IntoIterator<Item = u64>) -> (u64, u64) {
     struct Delay;
     impl Api for Delay {
         type Command = i64;
         type Reply = i64;
         type Query = u64;
-        type Answer = ();
+        type Answer = u64;
     }
+    let starts = Arc::new(AtomicU64::new(0));
+    let mut elapsed = Duration::ZERO;
     in_virtual_time(async {
         let host = TestHost::new();
         let service = host.builder("a:1", "a:1").start_app(Counter(0)).await.unwrap();
-        service.serve_async::<Delay, _>(|_, _| true, |ms| sleep_ms(ms).map(Ok)).unwrap();
+        let starts = Arc::clone(&starts);
+        let query = move |ms| {
+            starts.fetch_add(1, Ordering::Relaxed);
+            sleep_ms(ms).map(move |()| Ok(ms))
+        };
+        service.serve_async::<Delay, _>(|_, _| true, query).unwrap();
         service.handle().propose(1).await.unwrap();
         let client = Client::new(&host.runtime, "a:1").unwrap().group::<Delay>("g").unwrap();
-        try_join_all((0..100).map(|_| client.query(60))).await.unwrap();
+
+        let delays_ms = Vec::from_iter(delays_ms);
+        let clock = host.runtime.env().clock;
+        let started_at = clock.now();
+        let answers = try_join_all(delays_ms.iter().map(|ms| client.query(*ms))).await.unwrap();
+        assert_eq!(answers, delays_ms);
+        elapsed = clock.now().since(started_at);
     });
+    (elapsed.as_millis() as u64, starts.load(Ordering::Relaxed))
+}
+
+#[test]
+fn batch_of_slow_remote_queries_completes() {
+    run_remote_queries([60; 100]);
+}
+
+#[test]
+fn short_remote_queries_of_one_request_run_concurrently() {
+    let (elapsed_ms, starts) = run_remote_queries([5; 200]);
+    assert!(elapsed_ms < 100, "{elapsed_ms} ms");
+    assert_eq!(starts, 200);
+}
+
+#[test]
+fn slow_remote_query_among_short_ones_starts_again_only_once() {
+    let (_, starts) = run_remote_queries([1, 1000, 2]);
+    assert_eq!(starts, 5);
 }

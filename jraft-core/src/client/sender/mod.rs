@@ -29,6 +29,7 @@ use super::local::LocalMembers;
 use super::protocol::{self, CALL_OVERHEAD, MAX_CALLS, MAX_ERROR_BYTES, RequestHeader};
 use super::queued_requests::LastResponse;
 use super::route::Route;
+use super::timeout::CallTimeout;
 use crate::command::{Backoff, CommandResult, RequestId, WakeTimer};
 
 /// The number of requests per category that are sent without a pause. Calls that are made meanwhile
@@ -146,7 +147,7 @@ pub(super) struct Sender {
     local: Option<LocalMembers>,
     group: GroupId,
     /// The timeout of each call.
-    timeout: Duration,
+    timeout: CallTimeout,
     route: Route,
     /// Calls that are not in flight, indexed by [`Category`] and ordered by deadline.
     waiting: [VecDeque<PendingCall>; 2],
@@ -191,7 +192,7 @@ impl Sender {
         local: Option<LocalMembers>,
         group: GroupId,
         route: Route,
-        timeout: Duration,
+        timeout: CallTimeout,
     ) -> Self {
         let purpose = format!("client of {group} at {}", env.clock.now().as_nanos());
         Self {
@@ -206,7 +207,7 @@ impl Sender {
             expiring: VecDeque::new(),
             attempts: BTreeMap::new(),
             windows: [RequestWindow::new(REQUESTS_PER_BURST); 2],
-            load: LoadMeter::new(timeout),
+            load: LoadMeter::new(timeout.current()),
             last_response: LastResponse::default(),
             overload: None,
             last_attempt_number: 0,
@@ -252,7 +253,10 @@ impl Sender {
                         poll => may_have_more[category] = poll.is_ready(),
                     }
                 }
-                self.waiting[category].extend(received.drain(..));
+                for mut call in received.drain(..) {
+                    call.deadline = call.deadline + self.timeout.growth();
+                    self.waiting[category].push_back(call);
+                }
             }
             while let Poll::Ready(Some(deadline)) = cutoffs.poll_recv(context) {
                 self.limit_deadlines(deadline);
@@ -301,10 +305,20 @@ impl Sender {
 
     /// Makes all pending calls time out by `deadline`. They stay in the order of their deadlines.
     fn limit_deadlines(&mut self, deadline: MonoTime) {
-        let in_flight = self.attempts.values_mut().flat_map(|attempt| &mut attempt.calls);
-        for call in self.waiting.iter_mut().flatten().chain(&mut self.expiring).chain(in_flight) {
-            call.deadline = call.deadline.min(deadline);
+        self.pending_calls().for_each(|call| call.deadline = call.deadline.min(deadline));
+    }
+
+    /// Lets a default timeout grow with `request_timeout` of a member, also for the pending calls.
+    fn follow_request_timeout(&mut self, request_timeout: Duration) {
+        let increase = self.timeout.follow(request_timeout);
+        if !increase.is_zero() {
+            self.pending_calls().for_each(|call| call.deadline = call.deadline + increase);
         }
+    }
+
+    fn pending_calls(&mut self) -> impl Iterator<Item = &mut PendingCall> {
+        let in_flight = self.attempts.values_mut().flat_map(|attempt| &mut attempt.calls);
+        self.waiting.iter_mut().flatten().chain(&mut self.expiring).chain(in_flight)
     }
 
     /// Sends the batches and the probe that are due. Returns when the next request is due.
@@ -338,7 +352,7 @@ impl Sender {
     /// Calls time out one by one. If a request ended at the deadline of its oldest call, a backlog
     /// would leave every request too little time, and would never clear.
     fn expire(&mut self, now: MonoTime) -> Option<MonoTime> {
-        let send_deadline = |call: &PendingCall| call.deadline - self.timeout / 10;
+        let send_deadline = |call: &PendingCall| call.deadline - self.timeout.current() / 10;
         for waiting in &mut self.waiting {
             while let Some(call) = waiting.pop_front_if(|call| send_deadline(call) <= now) {
                 let position =
@@ -529,8 +543,11 @@ impl Sender {
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
         let attempt_timeout = self.attempt_timeout(calls, now);
         let has_commands = calls.first().is_some_and(PendingCall::is_command);
-        let timeout =
-            if has_commands { attempt_timeout.max(self.timeout) } else { attempt_timeout };
+        let timeout = if has_commands {
+            attempt_timeout.max(self.timeout.current())
+        } else {
+            attempt_timeout
+        };
         let response = self.local.as_ref().and_then(|local| local.invoke(to, &request, timeout));
         let response = response.unwrap_or_else(|| self.transport.invoke(to, request, timeout));
         if !has_commands {
@@ -542,12 +559,13 @@ impl Sender {
     fn request_header(&self, to: &Endpoint) -> RequestHeader {
         let history_id = self.history_id.or_else(|| self.route.expected_history_id(to));
         // A call is sent only while a tenth of its timeout remains.
-        let max_wait_ms = u8::try_from((self.timeout / 20).as_millis()).unwrap_or(u8::MAX);
+        let max_wait_ms =
+            u8::try_from((self.timeout.current() / 20).as_millis()).unwrap_or(u8::MAX);
         RequestHeader { history_id, max_wait_ms: max_wait_ms.min(MAX_MEMBER_WAIT_MS) }
     }
 
     fn min_attempt_timeout(&self) -> Duration {
-        self.timeout / 20 * 3
+        self.timeout.current() / 20 * 3
     }
 
     /// Returns the timeout of a request with `calls`. It grows with the age of the oldest call, so
@@ -555,11 +573,11 @@ impl Sender {
     fn attempt_timeout(&self, calls: &[PendingCall], now: MonoTime) -> Duration {
         let mut minimum = self.min_attempt_timeout() + self.load.queue_allowance(now);
         if calls.first().is_some_and(PendingCall::is_command) {
-            minimum = minimum.max(MIN_COMMAND_ATTEMPT_TIMEOUT.min(self.timeout / 2));
+            minimum = minimum.max(MIN_COMMAND_ATTEMPT_TIMEOUT.min(self.timeout.current() / 2));
         }
         let Some(oldest) = calls.first().or_else(|| self.oldest_waiting()) else { return minimum };
         let remaining = oldest.deadline.since(now);
-        minimum.max(self.timeout.saturating_sub(remaining))
+        minimum.max(self.timeout.current().saturating_sub(remaining))
     }
 
     fn timeout_status(&self, call: &PendingCall) -> Status {

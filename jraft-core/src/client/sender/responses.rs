@@ -10,7 +10,7 @@ use super::{Attempt, Failures, SESSION_LIFETIME, Sender, Session, Unresponsive};
 use crate::client::call::{Category, Kind, PendingCall, error_of, retry_reason};
 use crate::client::local::LocalMembers;
 use crate::client::protocol::{self, GroupInfo};
-use crate::command::CommandResult;
+use crate::command::{CommandResult, Completed};
 
 /// How long the client stays away from a member that has not responded to calls. Such a member may
 /// still respond to probes.
@@ -40,12 +40,13 @@ impl Sender {
         let is_overloaded =
             is_command && decoded.as_ref().is_ok_and(|(info, _)| info.is_overloaded);
         if let Ok((info, results)) = &mut decoded {
-            self.measure_load(&to, info, category, results, sent_at);
+            self.measure_load(&to, info, category, &calls, results, sent_at);
             if is_overloaded {
                 self.shed_rejected(&mut calls, results);
             }
         }
         let is_leader_disk_full = decoded.as_ref().is_ok_and(|(info, _)| info.is_leader_disk_full);
+        let request_timeout_ms = decoded.as_ref().map_or(0, |(info, _)| info.request_timeout_ms);
         let (request_failure, results) = match decoded {
             // The history ID has changed since the request was sent, so ignore its information.
             Ok((_, results)) if history_id != self.history_id => (None, results),
@@ -53,6 +54,7 @@ impl Sender {
             Err(result) => (error_of(&result).cloned(), vec![result; calls.len()]),
         };
         let call_failure = self.on_results(calls, results);
+        self.follow_request_timeout(Duration::from_millis(request_timeout_ms.into()));
         if is_queued {
             return;
         }
@@ -102,6 +104,7 @@ impl Sender {
         from: &Endpoint,
         info: &GroupInfo,
         category: Option<Category>,
+        calls: &[PendingCall],
         results: &[CommandResult],
         sent_at: MonoTime,
     ) {
@@ -109,9 +112,15 @@ impl Sender {
         self.load.commit_latency = Duration::from_millis(info.commit_latency_ms.into());
         self.load.record_response(now.since(sent_at), category.is_none());
         if category == Some(Category::Commands) {
-            let applied = results.iter().filter(|result| error_of(result).is_none()).count();
-            self.load.record_applied(applied, now);
-            if applied > 0 {
+            let members = info.members.split(|byte| *byte == b',').count();
+            let mut completed = Completed::none(self.load.latency_without_queue(), members);
+            for (call, result) in calls.iter().zip(results) {
+                if let CommandResult::Committed(index, _) = result {
+                    completed.add((now + self.timeout.current()).since(call.deadline), *index);
+                }
+            }
+            self.load.record_applied(&completed, now);
+            if completed.count() > 0 {
                 self.last_response.record_applied(from, sent_at, now);
             }
             if info.is_overloaded {
@@ -133,7 +142,7 @@ impl Sender {
         for (call, result) in std::mem::take(calls).into_iter().zip(std::mem::take(results)) {
             let is_busy =
                 matches!(&result, CommandResult::Rejected(status) if status.is(RaftError::EBUSY));
-            let is_new = call.deadline + BURST_AGE >= began_at + self.timeout;
+            let is_new = call.deadline + BURST_AGE >= began_at + self.timeout.current();
             if is_busy && is_new && call.uncertainty.is_none() {
                 call.complete(result);
             } else {
@@ -202,7 +211,8 @@ impl Sender {
     /// one attempt remain, because the group may be starting or changing its leader. So do calls
     /// that may have been applied, because a retry may still find their result.
     fn give_up(&mut self, category: Category, status: &Status) {
-        let latest_deadline = self.env.clock.now() + (self.timeout - self.min_attempt_timeout());
+        let latest_deadline =
+            self.env.clock.now() + (self.timeout.current() - self.min_attempt_timeout());
         let waiting = &mut self.waiting[category as usize];
         for call in std::mem::take(waiting) {
             if call.deadline <= latest_deadline && call.uncertainty.is_none() {

@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use crate::command::envelope;
-use crate::command::load_limit::LoadLimit;
+use crate::command::load_limit::{Completed, LoadLimit};
 use crate::command::requirements::Requirements;
 use crate::command::result::{AppliedReply, CommandResult};
 use crate::error::Error;
@@ -230,12 +230,16 @@ impl CommandQueue {
     /// proposes again finds room. The timeout of a blocked command starts once it has room.
     pub(crate) fn complete(&self, results: CommandResults, node: &NodeImpl) {
         let bytes: usize = results.iter().map(|(command, _)| command.bytes()).sum();
-        let applied = results.iter().filter(|(_, result)| result.is_ok()).count();
         let now = node.env.clock.now();
+        let mut completed = Completed::none(node.view.commit_latency(), node.view.member_count());
+        for (command, result) in &results {
+            if let Ok(AppliedReply { index, .. }) = result {
+                completed.add(now.since(command.queued_at), *index);
+            }
+        }
         self.update(|state| {
             state.pending_commands -= results.len();
-            let commit_latency = node.view.commit_latency();
-            state.load.record_completed(applied, state.pending_commands, commit_latency, now);
+            state.load.record_completed(&completed, state.pending_commands, now);
             state.set_pending_bytes(state.pending_bytes - bytes, node);
             let max_pending = state.load.max_pending(now).unwrap_or(usize::MAX);
             while state.pending_commands < max_pending

@@ -492,7 +492,7 @@ impl Sender {
     }
 
     fn command_timeout(&self) -> Duration {
-        Duration::from_millis(self.member.node.options().request_timeout_ms)
+        self.member.node.inner().request_timeout()
     }
 
     fn now(&self) -> MonoTime {

@@ -125,6 +125,10 @@ impl StoredHost {
             (Content::RaiseVersion(versions), Verdict::Rejected(failure)) => {
                 self.report_failed_migration(versions.app_version, id.term, failure);
             }
+            (Content::Tick, _) => {
+                self.library.forwarding.clock.record_tick(entry.writes().is_some());
+                self.library.apply_control(Content::Tick);
+            }
             (content, _) => self.library.apply_control(content),
         }
         envelope.content

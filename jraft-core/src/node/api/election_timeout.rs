@@ -67,6 +67,11 @@ impl NodeImpl {
         self.timers.election_timeout()
     }
 
+    /// Returns the timeout that the option `request_timeout_ms` currently stands for.
+    pub(crate) fn request_timeout(&self) -> Duration {
+        self.options.request_timeout(self.election_timeout())
+    }
+
     pub(in crate::node) fn reset_timers(&self, timing: Timing) {
         self.timers.reset(timing, &self.id, &self.options, &self.event_loop);
         let timeout_ms = timing.election_timeout_ms();

@@ -37,7 +37,7 @@ impl NodeImpl {
             let event = &recorded.event;
             records.push(record(recorded.time, event_text(event), record_kind(event)));
         }
-        for LateWakeup { at, lag, suspended } in self.timers.late_wakeups() {
+        for LateWakeup { at, lag, suspended, .. } in self.timers.late_wakeups() {
             let delay_ms = in_millis(lag);
             let cause = if suspended { "the machine was suspended: " } else { "" };
             let text = format!("{cause}timers fired {delay_ms} ms late");

@@ -23,13 +23,15 @@ use jraft_consensus::health::FsmMethod;
 use jraft_consensus::health::applied_hashes::AppliedHasher;
 use jraft_consensus::reason::Reason;
 use jraft_consensus::{Halted, Outcome, Rejection};
-use jraft_spi::env::{BoxFuture, ready};
+use jraft_spi::env::{BoxFuture, MonoTime, ready};
 use jraft_spi::storage::LogReader;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex, RaftError, Status, Term, sim_point};
 
 use super::Inbox;
+use super::fsm::long_reads::LastTurn;
 use super::fsm::orphans::Orphans;
 use super::fsm::queue::{FsmCommand, FsmThread};
+use super::fsm::waiters::Awaited;
 use super::snapshot::SnapshotThread;
 use super::thread::Worker;
 use crate::state_machine::{ApplyError, HostedMachine, Position};
@@ -58,6 +60,12 @@ pub(crate) trait FsmHost: Send + Sync {
     fn sleep(&self, _duration: Duration) -> BoxFuture<'static, ()> {
         ready(())
     }
+    /// Returns the current time.
+    fn now(&self) -> MonoTime {
+        MonoTime::ZERO
+    }
+    /// Makes the worker run its waiters at `time`.
+    fn run_waiters_at(&self, _time: MonoTime) {}
     /// Logs a warning.
     fn warn(&self, text: &str);
     /// Counts a task that completed with an unknown outcome.
@@ -102,6 +110,7 @@ pub(crate) struct FsmWorker {
     is_leader: bool,
     /// The tasks that were still uncommitted when this node stepped down as leader.
     pub(super) orphans: Orphans,
+    last_long_read_turn: LastTurn,
     /// Sums the checksums of the applied entries.
     pub(super) hasher: AppliedHasher,
 }
@@ -137,6 +146,7 @@ impl Worker for FsmWorker {
             FsmCommand::RunWaiters => {
                 self.handle.waiters.on_wakeup();
                 self.resolve_orphans_and_applied_callbacks();
+                self.run_long_reads();
             }
             FsmCommand::ShrinkTables => {
                 self.handle.is_shrink_queued.store(false, Ordering::SeqCst);
@@ -203,6 +213,7 @@ impl FsmWorker {
             loaded: LogIndex::ZERO,
             is_leader: false,
             orphans: Orphans::default(),
+            last_long_read_turn: LastTurn::default(),
             hasher: AppliedHasher::default(),
         }
     }
@@ -337,8 +348,8 @@ impl FsmWorker {
             None if self.is_database_discarded => return,
             None => Ok(()),
         };
-        let last_index = if result.is_ok() { self.applied } else { LogIndex(u64::MAX) };
-        let callbacks = self.handle.waiters.take_up_to(last_index);
+        let awaited = if result.is_ok() { self.applied.into() } else { Awaited::LongReadTurn };
+        let callbacks = self.handle.waiters.take_up_to(awaited);
         if callbacks.is_empty() {
             return;
         }
@@ -408,6 +419,7 @@ pub(crate) fn replaced_by_snapshot_status() -> Status {
 pub(crate) mod apply;
 mod database;
 mod evaluate;
+mod long_reads;
 pub(crate) mod orphans;
 pub(crate) mod queue;
 mod repair;

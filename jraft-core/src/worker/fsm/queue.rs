@@ -141,6 +141,13 @@ impl FsmThread {
         }
     }
 
+    /// Queues `RunWaiters`, unless it is already queued.
+    pub(crate) fn request_waiters(&self) {
+        if self.waiters.request_wakeup() {
+            self.push(FsmCommand::RunWaiters);
+        }
+    }
+
     pub(crate) fn push(&self, command: FsmCommand) {
         if matches!(command, FsmCommand::Complete { .. }) {
             self.pending_completions.fetch_add(1, Ordering::SeqCst);

@@ -32,12 +32,28 @@ impl Limit {
     }
 }
 
-/// Identifies a waiter. Ordered by the awaited index, and then by the time of insertion.
+/// What a waiter waits for.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Awaited {
+    Index(LogIndex),
+    /// The next turn of the [long reads](super::long_reads).
+    LongReadTurn,
+}
+
+impl From<LogIndex> for Awaited {
+    fn from(index: LogIndex) -> Self {
+        Self::Index(index)
+    }
+}
+
+/// Identifies a waiter. Ordered by what it waits for, and then by the time of insertion.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WaiterId {
-    index: LogIndex,
+    awaited: Awaited,
     number: u64,
 }
+
+const FIRST_LONG_READ: WaiterId = WaiterId { awaited: Awaited::LongReadTurn, number: 0 };
 
 /// The result of [`Waiters::insert`].
 pub(crate) struct Inserted {
@@ -72,10 +88,15 @@ struct State {
 
 impl Waiters {
     /// Adds a waiter. If the worker has stopped, fails the waiter immediately instead.
-    pub(crate) fn insert(&self, index: LogIndex, limit: Limit, callback: WhenApplied) -> Inserted {
+    pub(crate) fn insert(
+        &self,
+        awaited: impl Into<Awaited>,
+        limit: Limit,
+        callback: WhenApplied,
+    ) -> Inserted {
         let mut state = self.0.lock();
         state.last_number += 1;
-        let id = WaiterId { index, number: state.last_number };
+        let id = WaiterId { awaited: awaited.into(), number: state.last_number };
         if let Some(error) = state.closed.clone() {
             drop(state);
             fail(callback, error);
@@ -101,12 +122,29 @@ impl Waiters {
         self.0.lock().is_wakeup_queued = false;
     }
 
-    /// Removes and returns the callbacks that wait for `index` or a lower index.
-    pub(super) fn take_up_to(&self, index: LogIndex) -> Vec<WhenApplied> {
+    /// Records that a command to run the waiters is needed. Returns whether the caller must queue
+    /// one.
+    pub(super) fn request_wakeup(&self) -> bool {
+        !std::mem::replace(&mut self.0.lock().is_wakeup_queued, true)
+    }
+
+    /// Removes and returns the callbacks that wait for `awaited`, or for something before it.
+    pub(super) fn take_up_to(&self, awaited: Awaited) -> Vec<WhenApplied> {
         let mut state = self.0.lock();
-        let last = WaiterId { index, number: u64::MAX };
+        let last = WaiterId { awaited, number: u64::MAX };
         let reached = state.waiters.extract_if(..=last, |_, _| true);
         reached.map(|(_, waiter)| waiter.callback).collect()
+    }
+
+    pub(super) fn has_long_reads(&self) -> bool {
+        self.0.lock().waiters.range(FIRST_LONG_READ..).next().is_some()
+    }
+
+    /// Removes and returns the oldest long read.
+    pub(super) fn take_long_read(&self) -> Option<WhenApplied> {
+        let mut state = self.0.lock();
+        let oldest = state.waiters.extract_if(FIRST_LONG_READ.., |_, _| true).next();
+        oldest.map(|(_, waiter)| waiter.callback)
     }
 
     /// Marks the task that enforces the deadlines as stopped if no waiter has one. Returns `true`
@@ -120,7 +158,8 @@ impl Waiters {
     /// Fails the waiters whose deadline has passed.
     pub(crate) fn expire(&self, now: MonoTime, applied: LogIndex) {
         let is_due = |limit| matches!(limit, Limit::Deadline(deadline, _) if deadline <= now);
-        for (WaiterId { index, .. }, Waiter { limit, callback }) in self.take_if(is_due) {
+        for (WaiterId { awaited, .. }, Waiter { limit, callback }) in self.take_if(is_due) {
+            let index = if let Awaited::Index(index) = awaited { index } else { applied };
             if let Limit::Deadline(_, timeout_error) = limit {
                 fail(callback, timeout_error(index, applied));
             }

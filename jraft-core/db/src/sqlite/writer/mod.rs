@@ -46,6 +46,11 @@ const SETTINGS: &str = "
     PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = ON;
     PRAGMA cache_spill = 2000; PRAGMA temp_store = FILE;";
 
+/// SQLite's default for `cache_size`, which is 2 MiB.
+const DEFAULT_CACHE_SIZE: i64 = -2000;
+/// Changed pages would fill a smaller cache, and each row would then read its path again.
+const ENLARGE_CACHE: &str = "PRAGMA cache_size = 2000";
+
 /// A change of this setting deletes the file of the temporary tables.
 const CLOSE_TEMPORARY_DATABASE: &str = "PRAGMA temp_store = MEMORY; PRAGMA temp_store = FILE";
 
@@ -133,6 +138,9 @@ pub(super) struct Outcome {
 impl Writer {
     pub(super) fn new(mut db: Connection, value_limit: Arc<ValueLimit>) -> Result<Self> {
         db.execute_batch(SETTINGS)?;
+        if pragma(&db, "cache_size")? == DEFAULT_CACHE_SIZE {
+            db.execute_batch(ENLARGE_CACHE)?;
+        }
         db.busy_timeout(BUSY_TIMEOUT)?;
         // The plan decides the order of rows, so it must not depend on what was bound before.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;

@@ -245,8 +245,8 @@ impl Cluster {
     }
 }
 
-/// Returns a copy of the latest snapshot on `disk`, if there is one. That of the initial state is no
-/// backup.
+/// Returns a copy of the latest snapshot on `disk`, if there is one. That of the initial state is
+/// no backup.
 pub(super) fn back_up(disk: &SimDisk) -> Result<Option<Backup>, Error> {
     let copy = disk.fork();
     let mut engine = engine(&copy);

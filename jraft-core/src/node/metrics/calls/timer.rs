@@ -73,13 +73,18 @@ impl CallTimer {
         run: impl FnOnce() -> T,
         statement: impl FnOnce() -> Option<String>,
     ) -> T {
-        self.time(Subject::Command, name, run, statement)
+        self.time(Subject::Command, name, run, statement, |_| {})
     }
 
-    /// Runs a read of a state in memory.
+    /// Runs a read of a state in memory. Passes its duration to `on_measured`, if that is measured.
     #[inline]
-    pub(crate) fn read<T>(&mut self, name: CallName, run: impl FnOnce() -> T) -> T {
-        self.time(Subject::Read, name, run, || None)
+    pub(crate) fn read<T>(
+        &mut self,
+        name: CallName,
+        run: impl FnOnce() -> T,
+        on_measured: impl FnOnce(Duration),
+    ) -> T {
+        self.time(Subject::Read, name, run, || None, on_measured)
     }
 
     /// Like [`Self::command`], for another method of the application.
@@ -90,7 +95,7 @@ impl CallTimer {
         run: impl FnOnce() -> T,
         statement: impl FnOnce() -> Option<String>,
     ) -> T {
-        self.time(Subject::Method, CallName::Text(name), run, statement)
+        self.time(Subject::Method, CallName::Text(name), run, statement, |_| {})
     }
 
     #[inline]
@@ -100,6 +105,7 @@ impl CallTimer {
         name: CallName,
         run: impl FnOnce() -> T,
         statement: impl FnOnce() -> Option<String>,
+        on_measured: impl FnOnce(Duration),
     ) -> T {
         let Some(calls) = self.calls.get() else { return run() };
         let key = (subject, name.raw().as_ptr().addr(), name.raw().len());
@@ -112,6 +118,7 @@ impl CallTimer {
         calls.running.store(usize::MAX, Ordering::Relaxed);
 
         if let Some(duration) = duration {
+            on_measured(duration);
             calls.report_if_slow(subject.kind(), name, duration, statement);
         }
         result.unwrap_or_else(|panic| resume_unwind(panic))
