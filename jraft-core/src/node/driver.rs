@@ -97,6 +97,8 @@ impl Driver for NodeDriver {
             // A panic must not leave this node's outputs in the buffers for the next node.
             let mut step_buffers = mem::take(&mut buffers.step);
             self.handle_inputs(inputs, &mut step_buffers);
+            let is_write = |output: &Output| matches!(output, Output::Raft(Effect::Write { .. }));
+            buffers.writing_steps += usize::from(step_buffers.outputs.iter().any(is_write));
             self.execute_outputs(&mut step_buffers, &mut buffers.writes);
             buffers.step = step_buffers;
         }
@@ -183,6 +185,7 @@ impl NodeDriver {
         state.record_wall_clock(&step.raft);
         let memory = &self.node.event_loop.limits.memory;
         state.set_memory_shares(memory.share(), memory.retention_share());
+        state.set_crowded(self.node.event_loop.scheduler.is_crowded());
 
         change(&mut self.admission, &mut state, &mut step);
 

@@ -27,6 +27,8 @@ const MAX_STEPS: usize = 256;
 /// How often an iteration takes the jobs that have become ready. A remote command needs three
 /// rounds: for its request, for its group's sender, and for its node.
 const ROUNDS: usize = 3;
+/// An iteration in which this many steps write to a log makes the loop crowded. One node cannot.
+const CROWDED_STEPS: usize = 8;
 
 /// A node, as the scheduler sees it.
 pub(super) trait Driver: Send {
@@ -45,6 +47,8 @@ pub(super) struct Buffers {
     /// `group_does_not_execute_effects_of_group_that_panicked` checks this.
     pub(super) step: StepBuffers,
     pub(super) writes: LogWrites,
+    /// The number of steps in this iteration that have added to `writes`.
+    pub(super) writing_steps: usize,
 }
 
 /// The lists that one step of a node fills.
@@ -70,15 +74,22 @@ enum Ready {
 pub(super) struct Scheduler {
     /// Holds each job at most once.
     queue: Arc<WorkQueue<Ready>>,
+    is_crowded: Arc<AtomicBool>,
 }
 
 impl Scheduler {
     pub(super) fn start(env: &Env) -> Self {
         let task = Task::new(env);
         let queue = Arc::clone(&task.queue);
+        let is_crowded = Arc::clone(&task.is_crowded);
         // The futures would share tokio's budget for one task. `MAX_STEPS` replaces it.
         env.spawn_on_loop("groups", tokio::task::unconstrained(task.run()));
-        Self { queue }
+        Self { queue, is_crowded }
+    }
+
+    /// Returns whether many groups have written at once in the last iterations.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.is_crowded.load(Ordering::Relaxed)
     }
 
     /// Runs `job` until it ends, or drops it if the event loop has stopped.
@@ -129,6 +140,9 @@ struct Task {
     ready_futures: VecDeque<usize>,
     ready_nodes: VecDeque<usize>,
     buffers: Buffers,
+    /// The highest `writing_steps` of the last iterations. It decays by an eighth in each.
+    recent_writing_steps: usize,
+    is_crowded: Arc<AtomicBool>,
 }
 
 impl Task {
@@ -142,6 +156,8 @@ impl Task {
             ready_futures: VecDeque::new(),
             ready_nodes: VecDeque::new(),
             buffers: Buffers::default(),
+            recent_writing_steps: 0,
+            is_crowded: Arc::default(),
         }
     }
 
@@ -184,6 +200,14 @@ impl Task {
             steps -= polls + node_steps;
         }
         self.buffers.writes.submit();
+        self.update_crowding();
+    }
+
+    fn update_crowding(&mut self) {
+        let writing_steps = std::mem::take(&mut self.buffers.writing_steps);
+        self.recent_writing_steps = writing_steps.max(self.recent_writing_steps * 7 / 8);
+        let is_crowded = self.recent_writing_steps >= threshold("crowded_steps", CROWDED_STEPS);
+        self.is_crowded.store(is_crowded, Ordering::Relaxed);
     }
 
     fn take_ready_jobs(&mut self) {
@@ -280,8 +304,9 @@ mod tests {
     struct BusyNode(Arc<Counter>);
 
     impl Driver for BusyNode {
-        fn step(&mut self, waker: &Waker, _: &mut Buffers) -> bool {
+        fn step(&mut self, waker: &Waker, buffers: &mut Buffers) -> bool {
             self.0.add(1);
+            buffers.writing_steps += 1;
             waker.wake_by_ref();
             true
         }
@@ -310,6 +335,23 @@ mod tests {
         task.iterate();
         assert_eq!(steps.get(), ROUNDS as u64);
         assert!((1..MAX_STEPS as u64).contains(&polls.get()), "{polls:?}");
+    }
+
+    #[test]
+    fn loop_is_crowded_only_while_several_nodes_write() {
+        let mut task = Task::new(&TestEnv::new().env);
+        let mut is_crowded_with = |new_nodes| {
+            for _ in 0..new_nodes {
+                task.queue.send(Ready::New(Job::Node(Box::new(BusyNode(Arc::default())))));
+            }
+            (0..10).for_each(|_| task.iterate());
+            task.is_crowded.load(Ordering::Relaxed)
+        };
+        assert_eq!([1, 9].map(&mut is_crowded_with), [false, true]);
+
+        task.slots.iter_mut().for_each(|slot| slot.job = None);
+        (0..20).for_each(|_| task.iterate());
+        assert!(!task.is_crowded.load(Ordering::Relaxed));
     }
 
     #[test]

@@ -20,8 +20,12 @@ use super::flow_control::transmission_timeout;
 use super::replicator::Replicator;
 use crate::effect::{Effect, RequestKind, SentRequest, Step};
 use crate::log::{BatchLimit, Log};
+use crate::node_state::NodeState;
 use crate::peer_reports::group_clock::GroupClock;
 use crate::setup::Setup;
+
+/// A request of this size costs mostly for its entries.
+const LARGE_REQUEST_BYTES: usize = 32 << 10;
 
 /// Builds a leader's requests. Holds the values that are common to all peers.
 #[derive(Debug)]
@@ -45,6 +49,20 @@ pub(crate) struct Sender {
     /// Whether saving a snapshot is likely to succeed: snapshots are supported, the state machine
     /// is running, and no save has failed recently.
     pub(crate) can_save_snapshot: bool,
+    /// See [`NodeState::set_crowded`].
+    is_crowded: bool,
+}
+
+impl NodeState {
+    /// Tells a leader whether its event loop is *crowded*: many of its groups write at once.
+    ///
+    /// The CPU then limits the throughput, and most of it goes to requests, not to their entries. A
+    /// leader therefore collects new entries while only small requests to a peer are in flight.
+    pub fn set_crowded(&mut self, is_crowded: bool) {
+        if let Some(leadership) = &mut self.leadership {
+            leadership.outbound.is_crowded = is_crowded;
+        }
+    }
 }
 
 /// The part of an AppendEntries request that differs between heartbeats, probes and entries.
@@ -77,6 +95,7 @@ impl Sender {
             group_clock: None,
             state_diverged_at: LogIndex::ZERO,
             can_save_snapshot: false,
+            is_crowded: false,
         }
     }
 
@@ -85,6 +104,10 @@ impl Sender {
     pub(crate) fn fill_window(&self, replicator: &mut Replicator, log: &mut Log, step: &mut Step) {
         if replicator.wants_probe(step.now) {
             self.send_probe(replicator, log, step);
+            return;
+        }
+
+        if self.is_crowded && (1..LARGE_REQUEST_BYTES).contains(&replicator.inflight_bytes()) {
             return;
         }
 

@@ -508,6 +508,25 @@ fn window_bounds_requests_in_flight() {
     assert!((task..task + 15).all(|task| group.outcome(task) == "committed"));
 }
 
+#[test]
+fn crowded_leader_collects_entries_until_its_small_request_is_answered() {
+    let mut group = Group::with_options(2, NodeOptions::default());
+    group.elect(0);
+    let in_flight = |group: &Group| {
+        group.net.iter().filter(|packet| packet.append_kind() == Some(AppendKind::Entries)).count()
+    };
+    group.members[0].state.as_mut().unwrap().set_crowded(true);
+    let tasks = [1, 2, 3].map(|count| group.propose(0, count));
+    assert_eq!(in_flight(&group), 1);
+    group.settle();
+    assert!(tasks.iter().all(|task| group.outcome(*task) == "committed"));
+
+    group.members[0].state.as_mut().unwrap().set_crowded(false);
+    group.propose(0, 1);
+    group.propose(0, 1);
+    assert_eq!(in_flight(&group), 2);
+}
+
 /// Lets node 2, whose log is empty, catch up with a log of eleven entries. Returns the maximum
 /// number of entries in one request.
 fn max_entries_per_request(max_frame_bytes: i32) -> usize {

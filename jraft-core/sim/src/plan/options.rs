@@ -8,7 +8,7 @@ use super::Plan;
 /// The thresholds that concern any plan, each with values that a small run reaches. The first three
 /// are settings of the runtime, and the others are constants of the library. Add a new one at the
 /// end, so that a seed keeps its values for the others.
-pub(super) const THRESHOLDS: [(&str, &[u64]); 26] = [
+pub(super) const THRESHOLDS: [(&str, &[u64]); 27] = [
     ("log_memory_bytes", &[16_000, 64_000]),
     ("snapshot_transfers", &[1, 4]),
     ("snapshot_bytes_per_sec", &[50_000]),
@@ -36,6 +36,7 @@ pub(super) const THRESHOLDS: [(&str, &[u64]); 26] = [
     ("sync_bytes", &[2_000]),
     ("wal_batch_bytes", &[2_000]),
     ("kept_term_ids", &[1, 2]),
+    ("crowded_steps", &[1]),
 ];
 
 /// The thresholds that limit a round of a leader that evaluates commands.
