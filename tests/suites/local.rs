@@ -90,6 +90,20 @@ fn leader_failure_causes_no_client_errors() {
     }
 }
 
+#[test]
+#[ignore = "starts real processes"]
+fn wide_benchmark_times_each_interface_and_prints_the_worst_ratio_first() {
+    let brief = ["--rounds=1", "--seconds=0.05", "--records=4000", "--skip=peer,secret"];
+    let output = run("wide", &[&["sqlite get-one x1", "rows restart"], &brief[..]].concat());
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let table = String::from_utf8(output.stdout).unwrap();
+    for word in ["leader", "follower", "client", "sharded", "admin", "growth"] {
+        assert_eq!(table.matches(word).count(), 1, "{table}");
+    }
+    let ratio = |line: &str| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap();
+    assert!(table.lines().skip(1).map(ratio).is_sorted_by(|left, right| left >= right), "{table}");
+}
+
 /// Starts a `counter-server` with short election timeouts, without waiting until it is ready.
 fn spawn_server(data: &Path, me: &str, peers: &str) -> Process {
     let mut command = Command::new(program("counter-server"));

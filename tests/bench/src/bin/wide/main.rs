@@ -1,7 +1,7 @@
 //! `wide`: times each kind of call through each interface, and prints the worst ratio first.
 //!
-//! This process only coordinates. Each *section* runs in a new process, of this build or of an older
-//! one, and prints its [rows](table::Row) as JSON.
+//! This process only coordinates. Each *section* runs in a new process, of this build or of an
+//! older one, and prints its [rows](table::Row) as JSON.
 #![allow(clippy::disallowed_methods, reason = "the load runs in real time")]
 
 mod calls;
