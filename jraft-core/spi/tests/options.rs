@@ -565,3 +565,18 @@ fn warns_about_ineffective_or_risky_options() {
     options.leader_lease_time_ratio = 100;
     assert_eq!(warned_options(&options.warnings()), ["leader_lease_time_ratio"]);
 }
+
+#[test]
+fn default_request_timeout_follows_the_election_and_evaluation_timeouts() {
+    let seconds = |election_secs, evaluation_timeout_ms, request_timeout_ms| {
+        let mut options = NodeOptions::default();
+        options.evaluation_timeout_ms = evaluation_timeout_ms;
+        options.request_timeout_ms = request_timeout_ms;
+        options.request_timeout(std::time::Duration::from_secs(election_secs)).as_secs()
+    };
+    assert_eq!(seconds(1, 2000, 0), 5);
+    assert_eq!(seconds(20, 2000, 0), 100);
+    assert_eq!(seconds(1, 20_000, 0), 50);
+    assert_eq!(seconds(1, 3_600_000, 0), 60);
+    assert_eq!(seconds(20, 20_000, 3000), 3);
+}

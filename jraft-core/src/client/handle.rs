@@ -89,10 +89,10 @@ impl Client {
     /// afterwards. Default: 10 s, or twice the members' `request_timeout_ms` if that is longer.
     /// Maximum: 24 hours.
     ///
-    /// The client waits for one member for 15 % of this time, or for the age of the oldest call in
-    /// the request if that is longer, before it tries the next one. It waits on while that member
-    /// completes earlier commands. After the same 15 %, it gives up on a group that no address
-    /// serves, and on a command for a leader whose disk is full.
+    /// The client waits for one member for 15 % of this time (by default 1.5 s), or for the age of
+    /// the oldest call in the request if that is longer, before it tries the next one. It waits on
+    /// while that member completes earlier commands. After the same 15 %, it gives up on a group
+    /// that no address serves, and on a command for a leader whose disk is full.
     #[must_use = "this returns the modified client"]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = CallTimeout::fixed(timeout);

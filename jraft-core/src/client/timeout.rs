@@ -28,6 +28,12 @@ impl CallTimeout {
         self.initial + self.growth
     }
 
+    /// Returns how long a new call waits for one member. That does not grow, because a member that
+    /// hangs may be replaced long before the calls time out.
+    pub(super) fn first_attempt(&self) -> Duration {
+        self.initial / 20 * 3
+    }
+
     /// Returns by how much it has grown in all.
     pub(super) const fn growth(&self) -> Duration {
         self.growth

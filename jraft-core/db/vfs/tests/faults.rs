@@ -326,7 +326,7 @@ fn lost_write_of_temporary_file_fails_its_statement() {
     let (_disk, store) = Disk::with_store();
     // A lost write of zeros would change nothing.
     write(&store, "UPDATE t SET value = randomblob(1000000)").unwrap();
-    write(&store, &"INSERT INTO t SELECT randomblob(1000000) FROM t;".repeat(3)).unwrap();
+    write(&store, &"INSERT INTO t SELECT randomblob(1000000) FROM t;".repeat(4)).unwrap();
     LOSES_TEMPORARY_WRITES.set(true);
     let error = write(&store, "CREATE INDEX large ON t(value)").unwrap_err();
     assert!(error.to_string().contains("disk I/O error"), "{error}");
@@ -334,7 +334,7 @@ fn lost_write_of_temporary_file_fails_its_statement() {
     LOSES_TEMPORARY_WRITES.set(false);
     write(&store, "CREATE INDEX large ON t(value)").unwrap();
     store.maintain().unwrap();
-    assert_eq!(count(&store), Ok(8));
+    assert_eq!(count(&store), Ok(16));
 }
 
 #[test]

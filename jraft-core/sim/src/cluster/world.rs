@@ -371,6 +371,8 @@ fn options() -> NodeOptions {
     options.runtime.min_free_disk_bytes = RESERVE_BYTES.cast_signed();
     // A store measures this in real time, which must not affect a run.
     options.evaluation_timeout_ms = 3_600_000;
+    // The default would follow the line above.
+    options.request_timeout_ms = 5000;
     options
 }
 

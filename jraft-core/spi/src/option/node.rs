@@ -81,7 +81,8 @@ options! {
         apply_task_mode: ApplyTaskMode = ApplyTaskMode::NonBlocking, Any;
         /// How long a member retries a command or a read while there is no leader, and waits for
         /// its outcome or for a busy state machine. 0 means 5 s, or more to allow for 5 election
-        /// timeouts and for 2.5 times `evaluation_timeout_ms` (milliseconds; not in SOFAJRaft).
+        /// timeouts, and for 2.5 times `evaluation_timeout_ms` up to a minute (milliseconds; not in
+        /// SOFAJRaft).
         request_timeout_ms: u64 = 0, 0..=JAVA_INT_MAX;
         /// How long one command of a `StoredApp` may use the database on the leader. A command that
         /// takes longer fails, and changes nothing. Other commands wait meanwhile. Migrations have
@@ -148,7 +149,8 @@ impl NodeOptions {
             return Duration::from_millis(self.request_timeout_ms);
         }
         let evaluation_timeout = Duration::from_millis(self.evaluation_timeout_ms);
-        MIN_DEFAULT_REQUEST_TIMEOUT.max(election_timeout * 5).max(evaluation_timeout * 5 / 2)
+        let for_evaluation = (evaluation_timeout * 5 / 2).min(MAX_WAIT_FOR_EVALUATION);
+        MIN_DEFAULT_REQUEST_TIMEOUT.max(election_timeout * 5).max(for_evaluation)
     }
 
     /// Lists all options in a stable order: top-level, then Raft, then runtime.
@@ -210,3 +212,6 @@ impl NodeOptions {
 
 const MIN_HEARTBEAT_MS: u64 = 10;
 const MIN_DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// A huge `evaluation_timeout_ms` means that commands have no limit. Calls must still fail soon
+/// without a quorum.
+const MAX_WAIT_FOR_EVALUATION: Duration = Duration::from_secs(60);

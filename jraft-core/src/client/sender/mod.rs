@@ -564,14 +564,10 @@ impl Sender {
         RequestHeader { history_id, max_wait_ms: max_wait_ms.min(MAX_MEMBER_WAIT_MS) }
     }
 
-    fn min_attempt_timeout(&self) -> Duration {
-        self.timeout.current() / 20 * 3
-    }
-
     /// Returns the timeout of a request with `calls`. It grows with the age of the oldest call, so
     /// that a group that is merely slow still completes calls.
     fn attempt_timeout(&self, calls: &[PendingCall], now: MonoTime) -> Duration {
-        let mut minimum = self.min_attempt_timeout() + self.load.queue_allowance(now);
+        let mut minimum = self.timeout.first_attempt() + self.load.queue_allowance(now);
         if calls.first().is_some_and(PendingCall::is_command) {
             minimum = minimum.max(MIN_COMMAND_ATTEMPT_TIMEOUT.min(self.timeout.current() / 2));
         }

@@ -212,7 +212,7 @@ impl Sender {
     /// that may have been applied, because a retry may still find their result.
     fn give_up(&mut self, category: Category, status: &Status) {
         let latest_deadline =
-            self.env.clock.now() + (self.timeout.current() - self.min_attempt_timeout());
+            self.env.clock.now() + (self.timeout.current() - self.timeout.first_attempt());
         let waiting = &mut self.waiting[category as usize];
         for call in std::mem::take(waiting) {
             if call.deadline <= latest_deadline && call.uncertainty.is_none() {
