@@ -83,14 +83,16 @@ impl Sender {
                     }
                 }
             }
-            (None, None) if to == self.route.target => {
-                self.failures = None;
-                self.pause.reset_backoff();
-                if is_command {
-                    self.command_pause.reset_backoff();
-                }
-            }
+            (None, None) if to == self.route.target => self.on_success(is_command),
             (None, None) => {}
+        }
+    }
+
+    fn on_success(&mut self, is_command: bool) {
+        self.failures = None;
+        self.pause.reset_backoff();
+        if is_command {
+            self.command_pause.reset_backoff();
         }
     }
 
