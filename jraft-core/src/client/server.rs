@@ -86,11 +86,11 @@ impl<A: Application> RaftGroupService<AppHandle<A>> {
     /// `query` is called once this member has applied every command that was acknowledged before
     /// the query was sent, so [`read_local`](AppHandle::read_local) is linearizable in it. Its
     /// future is polled on the event loop, and must not block. A slow query can delay the later
-    /// ones of the same client.
+    /// ones of the same client, until they time out.
     ///
     /// The future is dropped when the client's connection closes, or within five seconds after its
     /// [attempt](super::Client::timeout) has timed out. That also interrupts a read of a database.
-    /// A slow query that runs beside faster ones may be dropped once, and then starts again alone.
+    /// A slow query that runs beside faster ones may also be dropped, and then starts again.
     ///
     /// # Errors
     /// Returns [`StartError::Duplicate`] if this listener already serves clients of the group.
