@@ -66,7 +66,7 @@ fn read_sees_its_own_write_beside_other_readers<S: Table>() {
             });
         }
         let write_and_read = |number: u32| {
-            block_on(app.propose(put("key", &number.to_string()))).ok()?;
+            block_on(app.propose(put("key", number.to_string()))).ok()?;
             block_on(app.read_local(get::<S>)).ok()??.parse().ok()
         };
         let results = (1..=50).map(write_and_read).collect();

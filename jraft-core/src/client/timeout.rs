@@ -15,7 +15,7 @@ pub(super) struct CallTimeout {
 
 impl Default for CallTimeout {
     fn default() -> Self {
-        Self { is_fixed: false, ..Self::fixed(DEFAULT_TIMEOUT) }
+        Self { initial: DEFAULT_TIMEOUT, is_fixed: false, growth: Duration::ZERO }
     }
 }
 
