@@ -16,6 +16,8 @@ from checked_rows import STORES, Group, Model, check, new_group
 ROWS = 60
 # The queries per batch, and the mean seconds between batches.
 READERS = [(200, 0.01), (8, 0.002), (600, 1.0)]
+# A writer has no queries.
+WRITER = (None, 0.01)
 
 
 def inject(group: Group, rng: random.Random, faults: Counter[str]) -> None:
@@ -53,7 +55,8 @@ def run(args: argparse.Namespace, store: str) -> None:
                 start = time.monotonic()
                 outcomes = call(calls)
                 durations.append(time.monotonic() - start)
-                errors.update(re.sub(r"\d+", "N", str(it)) for it in outcomes if "value" not in it)
+                failures = [outcome for outcome in outcomes if "value" not in outcome]
+                errors.update(re.sub(r"\d+", "N", str(failure)) for failure in failures)
                 return outcomes
 
             while not is_stopping.wait(random.uniform(0, 2 * pause)):
@@ -67,9 +70,10 @@ def run(args: argparse.Namespace, store: str) -> None:
         group.options += [f"--set={setting}" for setting in args.set]
         group.start_all()
         group.insert(ROWS)
-        loads = [(member, *it) for member in group.members for it in [(None, 0.01), *READERS]]
+        patterns = [WRITER, *READERS]
+        loads = [(member, size, pause) for member in group.members for size, pause in patterns]
         with ThreadPoolExecutor(len(loads)) as pool:
-            clients = [pool.submit(load, *it) for it in loads]
+            clients = [pool.submit(load, *arguments) for arguments in loads]
             try:
                 end = time.monotonic() + args.seconds
                 while time.monotonic() < end:
@@ -85,7 +89,7 @@ def run(args: argparse.Namespace, store: str) -> None:
             with group.client(member) as call:
                 check(not model.read(call, [model.rows]), f"member {member} fails a read")
             check(not group.count_in_log(member, "panicked"), f"member {member} has panicked")
-        installs = sum(group.count_in_log(it, "installed snapshot") for it in group.members)
+        installs = sum(group.count_in_log(member, "installed snapshot") for member in group.members)
     print(f"{store}: {dict(model.outcomes)}\n  faults: {dict(faults)}\n  errors: {dict(errors)}")
     print(f"  slowest batch: {max(durations):.1f} s, installed snapshots: {installs}", flush=True)
 

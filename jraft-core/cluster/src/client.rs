@@ -328,7 +328,10 @@ impl<P: Api> Router<P> {
         let addresses = self.addresses(placement, assignment);
         let name = placement.group_name(group);
         let client = Client::new(&self.directory.runtime, &addresses)
-            .map(|client| self.timeout.into_iter().fold(client, Client::timeout))
+            .map(|client| match self.timeout {
+                Some(timeout) => client.timeout(timeout),
+                None => client,
+            })
             .and_then(|client| client.group(name.as_str()))
             .map_err(|error| {
                 Rejection::Invalid(Status::new(RaftError::EINVAL, error.to_string()))

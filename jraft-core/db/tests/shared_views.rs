@@ -1,4 +1,4 @@
-//! Reads that wait at the same time share a view, and none of them can tell.
+//! Tests that concurrent reads which share a view are consistent, and isolated from each other.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};

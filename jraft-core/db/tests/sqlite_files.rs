@@ -123,7 +123,7 @@ impl<A: StoredApp<Command = Script, Reply = ()> + Default> Group<A> {
         let target = self.members[member].node();
         let mut status = target.status();
         wait_until(|| {
-            let leader = self.members.iter().find(|it| it.node().is_leader());
+            let leader = self.members.iter().find(|member| member.node().is_leader());
             if let Some(leader) = leader {
                 let to = Some(target.id().clone());
                 drop(block_on(leader.node().transfer_leadership(to, Duration::from_secs(5))));

@@ -74,7 +74,7 @@ impl LoadMeter {
         self.commit_latency + self.round_trip
     }
 
-    /// Records that the group has applied commands, whose callers are still to be told.
+    /// Records applied commands. Must be called before their results are passed to the callers.
     pub(super) fn record_applied(&mut self, completed: &Completed, now: MonoTime) {
         let pending = self.count.pending.load(Ordering::Relaxed).saturating_sub(completed.count());
         self.limit.record_rejected(self.count.rejected.swap(0, Ordering::Relaxed));

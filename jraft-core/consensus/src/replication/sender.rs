@@ -54,7 +54,7 @@ pub(crate) struct Sender {
 }
 
 impl NodeState {
-    /// Tells a leader whether its event loop is *crowded*: many of its groups write at once.
+    /// Sets whether many groups on this node's event loop are writing concurrently.
     ///
     /// The CPU then limits the throughput, and most of it goes to requests, not to their entries. A
     /// leader therefore collects new entries while only small requests to a peer are in flight.

@@ -128,8 +128,10 @@ pub(crate) fn steady_client(
     let rpc_client = transport.for_remote_client(host, &env);
     let runtime = Runtime::builder().env(env).build().expect("a custom `Env` needs no threads");
     let client = Client::with_rpc_client(&runtime, rpc_client, &transport.addresses());
-    let client = client.expect("the addresses must be valid");
-    let client = timeout.into_iter().fold(client, Client::timeout);
+    let mut client = client.expect("the addresses must be valid");
+    if let Some(timeout) = timeout {
+        client = client.timeout(timeout);
+    }
     client.group(group.id.as_str()).expect("the name of a group must be valid")
 }
 

@@ -47,8 +47,11 @@ impl Site {
     }
 
     fn runtime(&self) -> Result<Runtime, BoxError> {
-        let builder = Runtime::builder().log_level(Level::Critical);
-        Ok(self.secret.iter().fold(builder, |builder, path| builder.secret(path)).build()?)
+        let mut builder = Runtime::builder().log_level(Level::Critical);
+        if let Some(path) = &self.secret {
+            builder = builder.secret(path);
+        }
+        Ok(builder.build()?)
     }
 
     fn peers(&self) -> String {
@@ -79,7 +82,9 @@ impl Site {
 
     pub(crate) fn admin(&self) -> Result<Admin, BoxError> {
         let mut group_arguments = vec![self.peers(), format!("--group={NAME}")];
-        group_arguments.extend(self.secret.iter().map(|it| format!("--secret={}", it.display())));
+        if let Some(path) = &self.secret {
+            group_arguments.push(format!("--secret={}", path.display()));
+        }
         Ok(Admin { program: sibling("jraft-admin")?, group_arguments })
     }
 
@@ -132,7 +137,7 @@ impl<S: State> Group<S> {
 
     /// Returns the number of the leader, or that of a follower.
     pub(crate) fn find(&self, is_leader: bool) -> Result<usize, BoxError> {
-        let number = self.members.iter().position(|it| it.node().is_leader() == is_leader);
+        let number = self.members.iter().position(|member| member.node().is_leader() == is_leader);
         Ok(number.ok_or("the group has no leader")?)
     }
 

@@ -21,7 +21,8 @@ const OPERATIONS: [&str; 8] =
 /// Prints the selected rows.
 pub(crate) async fn run<S: State>(args: &Args, state: &str) -> Result<(), BoxError> {
     let label = |operation: &str| format!("{state} {operation} growth");
-    let operations: Vec<_> = OPERATIONS.into_iter().filter(|it| args.selects(&label(it))).collect();
+    let is_selected = |operation: &&str| args.selects(&label(operation));
+    let operations: Vec<_> = OPERATIONS.into_iter().filter(is_selected).collect();
     if operations.is_empty() {
         return Ok(());
     }

@@ -64,7 +64,8 @@ pub(crate) async fn time_load(
     let wait = async |at_least: Duration| {
         let calls = measured.calls.load(Relaxed) + load.callers as u64;
         tokio::time::sleep(at_least).await;
-        while measured.calls.load(Relaxed) < calls && !callers.iter().any(|it| it.is_finished()) {
+        let has_failed_caller = || callers.iter().any(|caller| caller.is_finished());
+        while measured.calls.load(Relaxed) < calls && !has_failed_caller() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         (Instant::now(), cpu_time(), measured.calls.load(Relaxed))

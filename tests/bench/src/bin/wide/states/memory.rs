@@ -9,7 +9,7 @@ use jraft_cluster::{BoxError, InMemory, Replica, Sharded};
 use jraft_core::App;
 use serde::{Deserialize, Serialize};
 
-use super::{Found, NOBODY, Plain, State};
+use super::{ABSENT_OWNER, Found, Plain, State};
 use crate::calls::{Command, Query, Record, Records};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -24,7 +24,8 @@ impl InMap {
             Query::Get(id) => self.records.get(&id).into_iter().cloned().collect(),
             Query::Range(ids) => self.records.range(ids).map(|(_, found)| found.clone()).collect(),
             Query::Search => {
-                self.records.values().filter(|it| it.owner.contains(NOBODY)).cloned().collect()
+                let is_match = |record: &&Record| record.owner.contains(ABSENT_OWNER);
+                self.records.values().filter(is_match).cloned().collect()
             }
         }
     }
@@ -36,7 +37,9 @@ impl App for InMap {
 
     fn apply(&mut self, command: Command) -> Vec<Record> {
         match command {
-            Command::Put(records) => self.records.extend(records.into_iter().map(|it| (it.id, it))),
+            Command::Put(records) => {
+                self.records.extend(records.into_iter().map(|record| (record.id, record)));
+            }
             Command::PutBlob(key, blob) => drop(self.blobs.insert(key, blob)),
             Command::Take(ids) => return self.find(Query::Range(ids)),
         }

@@ -15,7 +15,7 @@ pub(crate) use self::sqlite::InSqlite;
 use crate::calls::{Command, Query, Record, Records};
 
 /// The owner that [`Query::Search`] looks for.
-const NOBODY: &str = "nobody";
+const ABSENT_OWNER: &str = "nobody";
 
 pub(crate) type AppOf<S> = <<S as Sharded>::State as ShardState<S>>::App;
 pub(crate) type ViewOf<S> = <AppOf<S> as Application>::View;

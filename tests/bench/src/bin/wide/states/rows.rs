@@ -9,7 +9,7 @@ use jraft_core::{ApplyContext, ApplyError, StoredApp};
 use jraft_db::rows::{Rows, Transaction, View};
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
 
-use super::{Found, NOBODY, Plain, State};
+use super::{ABSENT_OWNER, Found, Plain, State};
 use crate::calls::{Command, Query, Record, Records};
 
 type Slice = &'static [u8];
@@ -78,7 +78,7 @@ fn find(source: &impl Source, query: Query) -> Found {
     match query {
         Query::Get(id) => Ok(Vec::from_iter(source.record(id.to_be_bytes())?)),
         Query::Range(ids) => scan(ids, |_| true),
-        Query::Search => scan(0..FIRST_BLOB_KEY, |record| record.owner.contains(NOBODY)),
+        Query::Search => scan(0..FIRST_BLOB_KEY, |record| record.owner.contains(ABSENT_OWNER)),
     }
 }
 

@@ -8,7 +8,7 @@ use jraft_core::{ApplyContext, ApplyError, StoredApp};
 use jraft_db::sqlite::rusqlite::{Connection, Params, Result, Row};
 use jraft_db::sqlite::{Sqlite, Transaction, View};
 
-use super::{Found, NOBODY, Plain, State};
+use super::{ABSENT_OWNER, Found, Plain, State};
 use crate::calls::{Command, Query, Record, Records};
 
 const SCHEMA: &str = "
@@ -69,7 +69,7 @@ fn find(db: &impl Sql, query: Query) -> Result<Vec<Record>> {
             let bounds = [ids.start, ids.end].map(u64::cast_signed);
             db.select("SELECT * FROM records WHERE id >= ?1 AND id < ?2", bounds)
         }
-        Query::Search => db.select("SELECT * FROM records WHERE instr(owner, ?1)", [NOBODY]),
+        Query::Search => db.select("SELECT * FROM records WHERE instr(owner, ?1)", [ABSENT_OWNER]),
     }
 }
 
