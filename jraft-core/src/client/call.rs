@@ -4,7 +4,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{Endpoint, LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::protocol::{Call, too_large_message};
+use super::protocol::{Call, MAX_CALLS, too_large_message};
 use crate::command::{CommandResult, RequestId, RequestKey, SessionCall};
 
 /// What a caller asks for.
@@ -27,6 +27,17 @@ pub(super) enum Kind {
 pub(super) enum Category {
     Commands,
     Queries,
+}
+
+impl Category {
+    /// Returns the maximum number of calls in a request.
+    pub(super) const fn max_calls(self) -> usize {
+        match self {
+            Self::Commands => MAX_CALLS,
+            // To a member of 00c3e06d, the header's `Parts` are one more call.
+            Self::Queries => MAX_CALLS - 1,
+        }
+    }
 }
 
 /// A call whose caller has no result yet.

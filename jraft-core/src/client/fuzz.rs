@@ -20,13 +20,14 @@ pub fn fuzz_client(input: &[u8]) {
     let body = Bytes::copy_from_slice(input);
     let seed = Endpoint::new("a", 1);
     for calls in 0..=3 {
-        let Ok((info, results)) = decode_response(&body, calls) else { break };
+        let Ok(response) = decode_response(&body, calls, /* has_parts */ true) else { continue };
         // The results may differ, because the encoder truncates error messages.
-        let decoded = decode_response(&encode_response(&info, &results).into(), calls);
-        assert_eq!(decoded.ok().map(|(info, _)| info).as_ref(), Some(&info));
+        let encoded = encode_response(&response);
+        let decoded = decode_response(&encoded.into(), calls, /* has_parts */ true);
+        assert_eq!(decoded.ok().map(|decoded| decoded.info).as_ref(), Some(&response.info));
         // The route parses the addresses.
         let mut route = Route::new(vec![seed.clone()], /* has_discovery */ true);
-        route.on_response(&seed, info, /* local_member */ None);
+        route.on_response(&seed, response.info, /* local_member */ None);
         assert!(route.on_failure(&seed));
     }
 }

@@ -69,6 +69,10 @@ impl LoadMeter {
         self.round_trip = if is_probe { latency } else { self.round_trip.min(latency) };
     }
 
+    pub(super) const fn round_trip(&self) -> Duration {
+        self.round_trip
+    }
+
     /// Returns how long a command takes without a queue.
     pub(super) fn latency_without_queue(&self) -> Duration {
         self.commit_latency + self.round_trip

@@ -64,10 +64,13 @@ mod handle;
 mod load;
 mod local;
 mod protocol;
+mod queries;
 mod queued_requests;
+mod results;
 pub(crate) mod route;
 mod sender;
 mod server;
+mod tickets;
 mod timeout;
 
 pub use self::api::{Api, Request};

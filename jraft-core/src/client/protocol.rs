@@ -11,10 +11,22 @@
 //!           01 if the member is overloaded or else 00, commit latency u32 (ms),
 //!           leader string, members string, halt reason string (empty if none),
 //!           then for each call: result string,
-//!           then the member's request timeout u32 (ms)
+//!           then a string with 00, the member's request timeout u32 (ms),
+//!           and a ticket (16 bytes, zero if none)
 //! ```
 //!
-//! The last field is optional: 00c3e06d neither sends nor reads it.
+//! The last string is optional: 00c3e06d neither sends nor reads it.
+//!
+//! A client accepts the response in [`Parts`] if the request ends with the following query. It is
+//! no MessagePack value, so 00c3e06d serves the other calls, and rejects it. That result takes the
+//! place of the last string, and does not start with 00.
+//!
+//! ```text
+//! c1 ff, collection time u8 (ms), ticket (16 bytes, zero if none)
+//! ```
+//!
+//! A part with a ticket has an empty string for each result that is pending. A request with that
+//! ticket and no other calls fetches the next part, which lists only those calls.
 //!
 //! [`wire`](crate::command::wire) describes the fields. Queries and commands are MessagePack. A
 //! result is a [`CommandResult`], whose reply is the answer in the case of a query. A request
@@ -48,6 +60,15 @@ const QUERY: u8 = 0;
 const COMMAND_WITH_ID: u8 = 1;
 const COMMAND_IN_SESSION: u8 = 2;
 const NEW_REQUEST_ID: u8 = 3;
+/// The start of the query that encodes [`Parts`]: its kind, its length and two bytes.
+const PARTS_PREFIX: &[u8] = &[QUERY, 0, 0, 0, 2 + PARTS_BYTES as u8, 0xc1, 0xff];
+/// The length of that query after its prefix.
+const PARTS_BYTES: usize = 17;
+/// The start of the last string of a response.
+const TRAILER_PREFIX: &[u8] = &[0];
+
+/// Names the remaining parts of a response. It is random, and can be used once.
+pub(super) type Ticket = RequestId;
 
 /// Returns the name of the RPC for `group`.
 pub(super) fn request_name(group: &GroupId) -> String {
@@ -67,6 +88,17 @@ pub(super) struct RequestHeader {
     /// waits longer, so it learns the reason and that the calls had no effect. It is a twentieth of
     /// the client's timeout, up to 100 ms.
     pub(super) max_wait_ms: u8,
+    /// `None` if the client needs a result for every call in one response.
+    pub(super) parts: Option<Parts>,
+}
+
+/// Lets a member send the answers that it has while other queries of the request still run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Parts {
+    /// How long an answer may wait for further ones. Each part costs a round trip.
+    pub(super) collection_ms: u8,
+    /// The ticket of the previous part, or `None` in the request that has the calls.
+    pub(super) ticket: Option<Ticket>,
 }
 
 impl RequestHeader {
@@ -116,6 +148,11 @@ pub(super) fn encode_request<'a>(
             put_bytes(&mut bytes, body);
         }
     }
+    if let Some(parts) = header.parts {
+        bytes.put_slice(PARTS_PREFIX);
+        bytes.put_u8(parts.collection_ms);
+        bytes.put_u128(parts.ticket.map_or(0, u128::from));
+    }
     bytes
 }
 
@@ -123,12 +160,20 @@ pub(super) fn decode_request(
     mut bytes: &[u8],
 ) -> Result<(RequestHeader, Vec<Call<'_>>), MalformedMessage> {
     get_version(&mut bytes, &FORMAT)?;
-    let header = RequestHeader {
+    let mut header = RequestHeader {
         history_id: NonZeroU64::new(bytes.try_get_u64()?),
         max_wait_ms: bytes.try_get_u8()?,
+        parts: None,
     };
     let mut calls = Vec::new();
     while !bytes.is_empty() {
+        if let Some(mut rest) = bytes.strip_prefix(PARTS_PREFIX)
+            && rest.len() == PARTS_BYTES
+        {
+            let collection_ms = rest.try_get_u8()?;
+            header.parts = Some(Parts { collection_ms, ticket: get_ticket(&mut rest)? });
+            break;
+        }
         if calls.len() == MAX_CALLS {
             return Err(MalformedMessage::TooManyItems(MAX_CALLS));
         }
@@ -151,6 +196,13 @@ pub(super) fn decode_request(
         });
     }
     Ok((header, calls))
+}
+
+fn get_ticket(bytes: &mut &[u8]) -> Result<Option<Ticket>, MalformedMessage> {
+    match bytes.try_get_u128()? {
+        0 => Ok(None),
+        number => Ok(Some(number.try_into()?)),
+    }
 }
 
 /// What a member knows about its group. Every response starts with it.
@@ -180,7 +232,18 @@ pub(super) struct GroupInfo {
     pub(super) request_timeout_ms: u32,
 }
 
-pub(super) fn encode_response(info: &GroupInfo, results: &[CommandResult]) -> Vec<u8> {
+/// A response, or one of its parts.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Response {
+    pub(super) info: GroupInfo,
+    /// One for each call that had none so far. It is `None` if the result is still pending.
+    pub(super) results: Vec<Option<CommandResult>>,
+    /// Fetches the pending results, if there are any.
+    pub(super) ticket: Option<Ticket>,
+}
+
+pub(super) fn encode_response(response: &Response) -> Vec<u8> {
+    let Response { info, results, ticket } = response;
     let mut bytes = Vec::with_capacity(128 + 24 * results.len());
     bytes.put_u8(FORMAT.newest());
     bytes.put_u64(info.history_id.map_or(0, NonZeroU64::get));
@@ -195,18 +258,26 @@ pub(super) fn encode_response(info: &GroupInfo, results: &[CommandResult]) -> Ve
     let mut encoded = Vec::new();
     for result in results {
         encoded.clear();
-        result.encode_into(&mut encoded);
+        if let Some(result) = result {
+            result.encode_into(&mut encoded);
+        }
         put_bytes(&mut bytes, &encoded);
     }
-    bytes.put_u32(info.request_timeout_ms);
+    encoded.clear();
+    encoded.put_slice(TRAILER_PREFIX);
+    encoded.put_u32(info.request_timeout_ms);
+    encoded.put_u128(ticket.map_or(0, u128::from));
+    put_bytes(&mut bytes, &encoded);
     bytes
 }
 
-/// Decodes the response to a request with `calls` calls.
+/// Decodes the response to a request with `calls` calls. `has_parts` is whether its header has
+/// [`Parts`].
 pub(super) fn decode_response(
     body: &Bytes,
     calls: usize,
-) -> Result<(GroupInfo, Vec<CommandResult>), MalformedMessage> {
+    has_parts: bool,
+) -> Result<Response, MalformedMessage> {
     let mut bytes = &body[..];
     get_version(&mut bytes, &FORMAT)?;
     let mut info = GroupInfo {
@@ -216,26 +287,33 @@ pub(super) fn decode_response(
         is_leader_disk_full: bytes.try_get_u8()? != 0,
         is_overloaded: bytes.try_get_u8()? != 0,
         commit_latency_ms: bytes.try_get_u32()?,
-        leader: get_optional_text(body, &mut bytes)?,
+        leader: get_optional_string(body, &mut bytes)?,
         members: body.slice_ref(get_bytes(&mut bytes)?),
-        halt_reason: get_optional_text(body, &mut bytes)?,
+        halt_reason: get_optional_string(body, &mut bytes)?,
         request_timeout_ms: 0,
     };
     let mut results = Vec::with_capacity(calls);
     for _ in 0..calls {
-        let encoded = body.slice_ref(get_bytes(&mut bytes)?);
-        results.push(CommandResult::decode(&encoded)?);
+        let encoded = get_optional_string(body, &mut bytes)?;
+        results.push(encoded.as_ref().map(CommandResult::decode).transpose()?);
     }
-    if !bytes.is_empty() {
-        info.request_timeout_ms = bytes.try_get_u32()?;
+    let mut ticket = None;
+    if !bytes.is_empty()
+        && let Some(mut trailer) = get_bytes(&mut bytes)?.strip_prefix(TRAILER_PREFIX)
+    {
+        info.request_timeout_ms = trailer.try_get_u32()?;
+        ticket = get_ticket(&mut trailer)?;
     }
-    Ok((info, results))
+    if results.contains(&None) != ticket.is_some() || (ticket.is_some() && !has_parts) {
+        return Err(MalformedMessage::Ticket);
+    }
+    Ok(Response { info, results, ticket })
 }
 
 /// Reads a string from `rest`, which is a suffix of `body`. An empty string stands for `None`.
-fn get_optional_text(body: &Bytes, rest: &mut &[u8]) -> Result<Option<Bytes>, MalformedMessage> {
-    let text = get_bytes(rest)?;
-    Ok((!text.is_empty()).then(|| body.slice_ref(text)))
+fn get_optional_string(body: &Bytes, rest: &mut &[u8]) -> Result<Option<Bytes>, MalformedMessage> {
+    let string = get_bytes(rest)?;
+    Ok((!string.is_empty()).then(|| body.slice_ref(string)))
 }
 
 #[cfg(test)]
@@ -261,7 +339,8 @@ mod tests {
         let parts = [&b"\0\0\0\0\x01q\x01"[..], &id, b"\0\0\0\x01a\x02", &id, &numbers];
         let bytes =
             [&b"\x01\0\0\0\0\0\0\0\x09\x64"[..], &parts.concat(), b"\0\0\0\x01b\x03"].concat();
-        let header = RequestHeader { history_id: NonZeroU64::new(9), max_wait_ms: 100 };
+        let header =
+            RequestHeader { history_id: NonZeroU64::new(9), max_wait_ms: 100, parts: None };
         assert_eq!(encode_request(header, calls.into_iter()), bytes);
         assert_eq!(decode_request(&bytes).unwrap(), (header, calls.to_vec()));
         let valid_prefixes = (0..bytes.len()).filter(|len| decode_request(&bytes[..*len]).is_ok());
@@ -278,8 +357,22 @@ mod tests {
     }
 
     #[test]
-    fn responses_round_trip() {
-        let info = GroupInfo {
+    fn parts_are_encoded_as_query_that_no_application_can_decode() {
+        let parts = Parts { collection_ms: 3, ticket: Some(id()) };
+        let header = RequestHeader { parts: Some(parts), ..RequestHeader::default() };
+        let query = [&[0xc1, 0xff, 3][..], &id().to_bytes()].concat();
+        let calls = [Call::Query(b"q"), Call::Query(&query)];
+        let bytes = encode_request(RequestHeader::default(), calls.into_iter());
+
+        assert_eq!(encode_request(header, calls.into_iter().take(1)), bytes);
+        assert_eq!(decode_request(&bytes).unwrap(), (header, vec![Call::Query(b"q")]));
+        assert!(crate::app::codec::decode::<()>(&query).is_err());
+    }
+
+    const TRAILER_BYTES: usize = 25;
+
+    fn info() -> GroupInfo {
+        GroupInfo {
             history_id: NonZeroU64::new(9),
             max_bytes: 512,
             session: Some(id()),
@@ -290,18 +383,50 @@ mod tests {
             members: "a:1,b:1".into(),
             halt_reason: Some("a bug".into()),
             request_timeout_ms: 5000,
-        };
-        let results = vec![
-            CommandResult::Committed(LogIndex(3), "reply".into()),
-            CommandResult::Rejected(Status::new(RaftError::EBUSY, "busy")),
-        ];
-        let bytes = Bytes::from(encode_response(&info, &results));
-        assert_eq!(decode_response(&bytes, 2).unwrap(), (info.clone(), results.clone()));
+        }
+    }
 
-        let old_len = bytes.len() - 4;
-        let old_info = GroupInfo { request_timeout_ms: 0, ..info };
-        assert_eq!(decode_response(&bytes.slice(..old_len), 2).unwrap(), (old_info, results));
+    fn results() -> Vec<Option<CommandResult>> {
+        vec![
+            Some(CommandResult::Committed(LogIndex(3), "reply".into())),
+            Some(CommandResult::Rejected(Status::new(RaftError::EINVAL, "invalid"))),
+        ]
+    }
+
+    #[test]
+    fn responses_round_trip() {
+        let response = Response { info: info(), results: results(), ticket: None };
+        let bytes = Bytes::from(encode_response(&response));
+        let decode_prefix =
+            |len| decode_response(&bytes.slice(..len), 2, /* has_parts */ false);
+        assert_eq!(decode_prefix(bytes.len()).unwrap(), response);
+
+        let old_len = bytes.len() - TRAILER_BYTES;
+        let info = GroupInfo { request_timeout_ms: 0, ..info() };
+        assert_eq!(decode_prefix(old_len).unwrap(), Response { info, ..response });
         let mut other_lens = (0..bytes.len()).filter(|len| *len != old_len);
-        assert!(other_lens.all(|len| decode_response(&bytes.slice(..len), 2).is_err()));
+        assert!(other_lens.all(|len| decode_prefix(len).is_err()));
+    }
+
+    #[test]
+    fn ignores_rejection_of_parts_by_older_member() {
+        let response = Response { info: info(), results: results(), ticket: None };
+        let mut bytes = encode_response(&response);
+        bytes.truncate(bytes.len() - TRAILER_BYTES);
+        let decoded = decode_response(&bytes.into(), 1, /* has_parts */ true).unwrap();
+        assert_eq!((&decoded.results[..], decoded.info.request_timeout_ms), (&results()[..1], 0));
+    }
+
+    #[test]
+    fn pending_results_need_ticket_that_client_has_asked_for() {
+        let round_trip = |result, ticket, has_parts| {
+            let response = Response { info: info(), results: vec![result], ticket };
+            let bytes = encode_response(&response);
+            decode_response(&bytes.into(), 1, has_parts).is_ok_and(|decoded| decoded == response)
+        };
+        assert!(round_trip(None, Some(id()), true));
+        assert!(!round_trip(None, None, true));
+        assert!(!round_trip(None, Some(id()), false));
+        assert!(!round_trip(results().remove(0), Some(id()), true));
     }
 }

@@ -4,13 +4,11 @@ use std::any::type_name;
 use std::future::Future;
 use std::num::NonZeroU64;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::stream::FuturesOrdered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::FutureExt;
 use jraft_consensus::Rejection;
 use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
 use jraft_spi::env::{Env, MonoTime, SpawnTarget};
@@ -20,10 +18,13 @@ use jraft_spi::sim::threshold;
 use jraft_spi::{LogIndex, RaftError, Status};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 
 use super::api::{Api, Request};
-use super::protocol::{self, CALL_OVERHEAD, Call, GroupInfo, RequestHeader};
+use super::protocol::{self, CALL_OVERHEAD, Call, GroupInfo, RequestHeader, Response};
+use super::queries::{Answer, Queries};
+use super::results::Results;
+use super::tickets::Tickets;
 use crate::app::codec::{decode, encode_reply, requirements_of};
 use crate::app::variant::call_name;
 use crate::app::{AppHandle, Application};
@@ -34,18 +35,16 @@ use crate::command::{
 };
 use crate::error::Error;
 use crate::service::{RaftGroupService, StartError};
+use crate::state_machine::GroupTime;
 
 /// The bytes of calls that the event loop decodes before it runs other tasks. A larger request is
 /// decoded in the worker pool.
 const MAX_INLINE_BYTES: usize = 128 << 10;
 /// The encoded size of the queries that may be in memory in decoded form, which can be much larger.
 const MAX_DECODED_QUERY_BYTES: usize = 1 << 20;
-/// The time after which a member starts no further query of a request.
-const MAX_QUERY_BATCH_TIME: Duration = Duration::from_millis(100);
-/// The number of queries of one request that can run at a time, and by what factor each answer
-/// raises it until then.
-const MAX_RUNNING_QUERIES: usize = 256;
-const QUERY_WINDOW_FACTOR: usize = 8;
+/// Requests with more bytes of queries share a separate limit of that size. One such query could
+/// otherwise delay all others for as long as it runs.
+const LARGE_REQUEST_BYTES: usize = MAX_DECODED_QUERY_BYTES / 16;
 
 impl<A: Application> RaftGroupService<AppHandle<A>> {
     /// Accepts the commands and queries of remote [clients](crate::client) on this node's port.
@@ -85,12 +84,11 @@ impl<A: Application> RaftGroupService<AppHandle<A>> {
     ///
     /// `query` is called once this member has applied every command that was acknowledged before
     /// the query was sent, so [`read_local`](AppHandle::read_local) is linearizable in it. Its
-    /// future is polled on the event loop, and must not block. A slow query can delay the later
-    /// ones of the same client, until they time out.
+    /// future is polled on the event loop, and must not block. The queries of a client run
+    /// concurrently, and a slow one does not delay the others.
     ///
-    /// The future is dropped when the client's connection closes, or within five seconds after its
-    /// [attempt](super::Client::timeout) has timed out. That also interrupts a read of a database.
-    /// A slow query that runs beside faster ones may also be dropped, and then starts again.
+    /// The future is dropped within a few seconds after the client has disconnected, or has stopped
+    /// waiting for the queries that it sent together. That also interrupts a read of a database.
     ///
     /// # Errors
     /// Returns [`StartError::Duplicate`] if this listener already serves clients of the group.
@@ -157,7 +155,9 @@ impl<H> RaftGroupService<H> {
             query,
             inline_bytes: Mutex::new(0),
             pool_permit: Semaphore::new(1),
-            decoded_query_bytes: Semaphore::new(MAX_DECODED_QUERY_BYTES),
+            small_request_bytes: Semaphore::new(MAX_DECODED_QUERY_BYTES),
+            large_request_bytes: Semaphore::new(MAX_DECODED_QUERY_BYTES),
+            tickets: Tickets::default(),
         };
         let processor: Arc<dyn UserProcessor> = Arc::new(ClientProcessor(Arc::new(server)));
         self.add_processor(Arc::clone(&processor))?;
@@ -183,7 +183,10 @@ struct Server<P: Api, F> {
     inline_bytes: Mutex<usize>,
     /// Lets the worker pool decode one request at a time.
     pool_permit: Semaphore,
-    decoded_query_bytes: Semaphore,
+    /// A permit for each encoded byte of the pending queries.
+    small_request_bytes: Semaphore,
+    large_request_bytes: Semaphore,
+    tickets: Tickets,
 }
 
 struct ClientProcessor<P: Api, F>(Arc<Server<P, F>>);
@@ -193,6 +196,16 @@ enum Started<Q> {
     Command(ReplyFuture),
     Query(Q),
     Done(CommandResult),
+}
+
+/// A request whose commands have completed.
+struct Accepted<'a, Q> {
+    results: Results,
+    /// Each query with its position, the oldest first.
+    queries: Vec<(usize, Q)>,
+    /// The index that this member has applied for the queries.
+    read_index: LogIndex,
+    query_permits: SemaphorePermit<'a>,
 }
 
 impl<P: Api, F> UserProcessor for ClientProcessor<P, F>
@@ -216,12 +229,8 @@ where
         self.0.max_call_bytes() as usize + 2 * CALL_OVERHEAD
     }
 
-    fn handle(&self, request: UserRequest, mut reply: Replier) {
-        let server = Arc::clone(&self.0);
-        let task = async move {
-            let response = server.respond(request, &mut reply).await;
-            reply.send(response);
-        };
+    fn handle(&self, request: UserRequest, reply: Replier) {
+        let task = Arc::clone(&self.0).handle(request, reply);
         self.0.member.node().inner().event_loop.spawn(task);
     }
 }
@@ -230,15 +239,31 @@ impl<P: Api, F> Server<P, F>
 where
     F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
 {
-    async fn respond(
-        self: &Arc<Self>,
-        request: UserRequest,
-        replier: &mut Replier,
-    ) -> Result<UserMessage, Status> {
+    async fn handle(self: Arc<Self>, request: UserRequest, replier: Replier) {
         // A custom transport may not have checked, and a local client does not.
-        self.authorize_sender(request.identity.as_deref())?;
-        let (header, calls) = self.decode_request(&request)?;
+        let authorized = self.authorize_sender(request.identity.as_deref());
+        let (header, calls) = match authorized.and_then(|()| self.decode_request(&request)) {
+            Ok(decoded) => decoded,
+            Err(status) => return replier.send(Err(status)),
+        };
+        if let Some(ticket) = header.parts.and_then(|parts| parts.ticket) {
+            return self.tickets.redeem(ticket, replier);
+        }
         let arrived_at = self.env().clock.now();
+        match self.accept(&request, header, &calls, arrived_at).await {
+            Ok(accepted) => self.respond(accepted, header, &calls, arrived_at, replier).await,
+            Err(status) => replier.send(Err(status)),
+        }
+    }
+
+    /// Checks the calls, completes the commands, and waits until the queries may run.
+    async fn accept(
+        self: &Arc<Self>,
+        request: &UserRequest,
+        header: RequestHeader,
+        calls: &[Call<'_>],
+        arrived_at: MonoTime,
+    ) -> Result<Accepted<'_, P::Query>, Status> {
         let retry_until = arrived_at + header.max_wait();
         let wait = RemoteWait { retry_until, max_queue_time: header.max_queue_time() };
         if !calls.is_empty() {
@@ -246,8 +271,7 @@ where
         }
         self.check_history_id(header.history_id)?;
 
-        let query_bytes = query_bytes(&calls).min(MAX_DECODED_QUERY_BYTES);
-        let _permits = self.decoded_query_bytes.acquire_many(query_bytes as u32).await;
+        let query_permits = self.reserve_query_bytes(query_bytes(calls)).await;
         let cost = request.body.len() + CALL_OVERHEAD * calls.len();
         let started = if cost <= threshold("inline_call_bytes", MAX_INLINE_BYTES) {
             self.limit_inline_work(cost).await;
@@ -256,9 +280,15 @@ where
             self.start_in_pool(request.clone(), wait).await?
         };
 
-        let results = self.complete_all(started, retry_until, replier).await;
-        let response = protocol::encode_response(&self.group_info(arrived_at), &results);
-        Ok(UserMessage::new(&*self.name, response))
+        Ok(self.complete_commands(started, retry_until, query_permits).await)
+    }
+
+    async fn reserve_query_bytes(&self, bytes: usize) -> SemaphorePermit<'_> {
+        let is_large = bytes > LARGE_REQUEST_BYTES;
+        let available =
+            if is_large { &self.large_request_bytes } else { &self.small_request_bytes };
+        let permits = available.acquire_many(bytes.min(MAX_DECODED_QUERY_BYTES) as u32).await;
+        permits.expect("the semaphore is never closed")
     }
 
     fn decode_request<'a>(
@@ -294,7 +324,7 @@ where
             match server.decode_request(&request) {
                 Ok((_, calls)) => {
                     let sender = request.identity.as_deref();
-                    reply.send(Ok(server.start_all(calls, sender, wait)));
+                    reply.send(Ok(server.start_all(&calls, sender, wait)));
                 }
                 Err(status) => reply.send(Err(status)),
             }
@@ -305,7 +335,7 @@ where
 
     fn start_all(
         &self,
-        calls: Vec<Call<'_>>,
+        calls: &[Call<'_>],
         sender: Option<&Identity>,
         wait: RemoteWait,
     ) -> Vec<Started<P::Query>> {
@@ -321,7 +351,7 @@ where
         };
 
         let mut started = Vec::with_capacity(calls.len());
-        for call in calls {
+        for &call in calls {
             let start = AssertUnwindSafe(|| self.start(call, sender, submit));
             let result = catch_unwind(start).unwrap_or_else(|_| Err(self.panic_error()));
             started.push(match result {
@@ -332,13 +362,13 @@ where
         started
     }
 
-    /// Waits for the commands, and answers the queries.
-    async fn complete_all(
+    /// Waits for the commands, and for the barrier of the queries.
+    async fn complete_commands<'a>(
         &self,
         started: Vec<Started<P::Query>>,
         retry_until: MonoTime,
-        replier: &mut Replier,
-    ) -> Vec<CommandResult> {
+        query_permits: SemaphorePermit<'a>,
+    ) -> Accepted<'a, P::Query> {
         let has_queries = started.iter().any(|call| matches!(call, Started::Query(_)));
         // All queries of the request share one barrier.
         let barrier = if has_queries {
@@ -352,102 +382,93 @@ where
         // Commands complete in order, so waiting for the last one first takes only one wake-up.
         for (position, call) in started.into_iter().enumerate().rev() {
             results.push(match call {
-                Started::Done(result) => result,
-                Started::Command(reply) => match reply.await {
+                Started::Done(result) => Some(result),
+                Started::Command(reply) => Some(match reply.await {
                     Ok(applied) => CommandResult::Committed(applied.index, applied.reply),
                     Err(error) => to_result(error),
-                },
+                }),
                 Started::Query(query) => {
                     queries.push((position, query));
-                    CommandResult::Rejected(response_limit_reached())
+                    None
                 }
             });
         }
         results.reverse();
+        queries.reverse();
 
-        // Replies get space before answers, because a query can always be repeated. Older calls get
-        // it before newer ones, so that none starves.
-        let mut space = ResponseSpace::new(self.member.node().options().runtime.frame_limit());
-        for result in &mut results {
-            space.fit_reply(result);
-        }
-
-        match barrier {
-            Ok(_) if queries.is_empty() || space.is_full => {}
-            Ok(index) => {
-                let on_answer = |position: usize, answer: Result<Bytes, Status>| {
-                    let fit = |answer| space.fit_answer(index, answer);
-                    results[position] = answer.map_or_else(CommandResult::Rejected, fit);
-                    !space.is_full
-                };
-                tokio::select! {
-                    biased;
-                    () = self.answer_all(queries, on_answer) => {}
-                    () = replier.abandoned() => {}
-                }
-            }
-            Err(error) => {
-                for (position, _) in queries {
-                    results[position] = CommandResult::Rejected(error.clone().into());
-                }
-            }
-        }
-        results
+        let mut results = Results::new(results, self.member.node().options().runtime.frame_limit());
+        let read_index = barrier.unwrap_or_else(|error| {
+            results.reject_pending(&error.into());
+            queries.clear();
+            LogIndex::ZERO
+        });
+        Accepted { results, queries, read_index, query_permits }
     }
 
-    /// Runs `queries` from the last to the first, and passes on their answers in that order, until
-    /// `on_answer` returns `false` or the time for a response is up. The client then sends the
-    /// other queries again.
-    ///
-    /// A query that runs alone, as the first does, has no time limit. Each request therefore makes
-    /// progress. Each early answer lets more run at once, so that reads of a database share a view.
-    async fn answer_all(
+    /// Runs the queries, and sends the response or each of its parts.
+    async fn respond(
         &self,
-        mut queries: Vec<(usize, P::Query)>,
-        mut on_answer: impl FnMut(usize, Result<Bytes, Status>) -> bool,
+        accepted: Accepted<'_, P::Query>,
+        header: RequestHeader,
+        calls: &[Call<'_>],
+        arrived_at: MonoTime,
+        mut replier: Replier,
     ) {
-        let clock = &self.env().clock;
-        let respond_by = clock.now() + MAX_QUERY_BATCH_TIME;
-        let mut time_limit = pin!(async { clock.sleep_until(respond_by).await });
-        let mut buffer = BytesMut::new();
-        let mut running = FuturesOrdered::new();
-        let mut max_running = 1;
+        let Accepted { mut results, queries, read_index, mut query_permits } = accepted;
+        let env = self.env();
+        let buffer = crate::sync::Mutex::new(BytesMut::new());
+        let answer = |(position, query)| self.answer(position, query, read_index, &buffer);
+        let mut queries = Queries::new(queries.into_iter().map(answer));
         loop {
-            while running.len() < max_running
-                && let Some((position, query)) = queries.pop()
-            {
-                let answer = AssertUnwindSafe(async { (self.query)(query).await });
-                running.push_back(async move { (position, answer.catch_unwind().await) });
-            }
-            let is_alone = running.len() == 1;
-            let next = tokio::select! {
+            tokio::select! {
                 biased;
-                next = running.next() => next,
-                () = &mut time_limit, if !is_alone => None,
-            };
-            let Some((position, answer)) = next else { return };
-            let has_room = on_answer(position, self.encode_answer(answer, &mut buffer));
-            let time_left = respond_by.since(clock.now());
-            if !has_room || time_left.is_zero() {
-                return;
+                () = queries.collect(&mut results, header, env) => {}
+                () = replier.abandoned() => return,
             }
-            // Queries that started late would probably be dropped.
-            let is_early = time_left > MAX_QUERY_BATCH_TIME / 2;
-            max_running = if is_early { max_running * QUERY_WINDOW_FACTOR } else { 1 };
-            max_running = max_running.min(MAX_RUNNING_QUERIES);
+            let part = results.take_response();
+            let ticket = part.contains(&None).then(|| self.ids.next(GroupTime(0)));
+            let next_request = ticket.map(|ticket| self.tickets.issue(ticket, env));
+            let response = Response { info: self.group_info(arrived_at), results: part, ticket };
+            let body = protocol::encode_response(&response);
+            drop(response);
+            replier.send(Ok(UserMessage::new(&*self.name, body)));
+
+            let Some(next_request) = next_request else { return };
+            release_answered(&mut query_permits, calls, &results);
+            let Some(next_replier) = next_request.await else { return };
+            replier = next_replier;
+            // A part without answers shows the client that this member is still there.
+            tokio::select! {
+                biased;
+                _ = env.timeout(header.max_wait(), queries.wait_for_answer(results.limit())) => {}
+                () = replier.abandoned() => return,
+            }
         }
     }
 
-    fn encode_answer(
+    /// Runs a query. Small answers share the allocation of `buffer`.
+    async fn answer(
         &self,
-        answer: std::thread::Result<Result<P::Answer, Rejection>>,
-        buffer: &mut BytesMut,
-    ) -> Result<Bytes, Status> {
-        // An answer reaches neither the log nor another member, so the group's version is no limit.
-        let encode = |answer: Result<P::Answer, Rejection>| {
-            catch_unwind(AssertUnwindSafe(|| Ok(encode_reply(buffer, &answer?, PROTOCOL_VERSION))))
+        position: usize,
+        query: P::Query,
+        read_index: LogIndex,
+        buffer: &crate::sync::Mutex<BytesMut>,
+    ) -> Answer {
+        let run = async {
+            let answer = (self.query)(query).await?;
+            let mut own_buffer = std::mem::take(&mut *buffer.lock());
+            // An answer reaches neither the log nor another member, so the group's version is no
+            // limit.
+            let encoded = encode_reply(&mut own_buffer, &answer, PROTOCOL_VERSION);
+            *buffer.lock() = own_buffer;
+            Ok(encoded)
         };
-        answer.and_then(encode).unwrap_or_else(|_| Err(self.panic_error()))
+        let result = match AssertUnwindSafe(run).catch_unwind().await {
+            Ok(Ok(answer)) => CommandResult::Committed(read_index, answer),
+            Ok(Err(status)) => CommandResult::Rejected(status),
+            Err(_) => CommandResult::Rejected(self.panic_error()),
+        };
+        (position, result)
     }
 
     /// Returns the result of a call on which application code has panicked. It is final, because a
@@ -604,57 +625,8 @@ where
     }
 }
 
-/// Keeps the replies and answers of a response within half of a frame. The client repeats the calls
-/// whose results do not fit. The test `large_results_of_one_batch_arrive_in_order_without_backoff`
-/// checks this.
-struct ResponseSpace {
-    limit: usize,
-    used: usize,
-    is_full: bool,
-}
-
-impl ResponseSpace {
-    const fn new(max_frame_bytes: usize) -> Self {
-        Self { limit: max_frame_bytes / 2, used: 0, is_full: false }
-    }
-
-    fn fit_reply(&mut self, result: &mut CommandResult) {
-        let CommandResult::Committed(index, reply) = result else { return };
-        if reply.len() > self.limit {
-            *result = CommandResult::ReplyEvicted(*index);
-        } else if !self.try_reserve(reply.len()) {
-            *result = CommandResult::Unknown(response_limit_reached());
-        }
-    }
-
-    fn fit_answer(&mut self, index: LogIndex, answer: Bytes) -> CommandResult {
-        let len = answer.len();
-        let limit = self.limit;
-        if len > limit {
-            self.is_full = true;
-            let message = format!(
-                "answer is too large: {len} bytes, limit {limit} (half of `max_frame_bytes`)"
-            );
-            CommandResult::Rejected(Status::new(RaftError::EINVAL, message))
-        } else if self.try_reserve(len) {
-            CommandResult::Committed(index, answer)
-        } else {
-            CommandResult::Rejected(response_limit_reached())
-        }
-    }
-
-    const fn try_reserve(&mut self, len: usize) -> bool {
-        if self.used + len > self.limit {
-            self.is_full = true;
-            return false;
-        }
-        self.used += len;
-        true
-    }
-}
-
 /// Returns the encoded size of the queries among `calls`.
-fn query_bytes(calls: &[Call<'_>]) -> usize {
+fn query_bytes<'a>(calls: impl IntoIterator<Item = &'a Call<'a>>) -> usize {
     let mut total = 0;
     for call in calls {
         if let Call::Query(bytes) = call {
@@ -664,8 +636,11 @@ fn query_bytes(calls: &[Call<'_>]) -> usize {
     total
 }
 
-fn response_limit_reached() -> Status {
-    Status::new(RaftError::EBUSY, "the batch needs too much space or time for one response")
+/// Keeps only the permits of the queries that are pending.
+fn release_answered(permits: &mut SemaphorePermit<'_>, calls: &[Call<'_>], results: &Results) {
+    let pending = (0..calls.len()).filter(|position| results.is_pending(*position));
+    let pending_bytes = query_bytes(pending.map(|position| &calls[position]));
+    drop(permits.split(permits.num_permits().saturating_sub(pending_bytes)));
 }
 
 /// Returns the status of a rejection with its most specific message.

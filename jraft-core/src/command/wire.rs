@@ -23,6 +23,8 @@ pub(crate) enum MalformedMessage {
     Kind(u8),
     #[error("more than {0} items in one message")]
     TooManyItems(usize),
+    #[error("the ticket does not match the pending results")]
+    Ticket,
     #[error("{0}")]
     Parse(#[from] ParseError),
     #[error("{0}")]

@@ -7,3 +7,4 @@ mod fixture;
 mod requests;
 mod round_trips;
 mod second_faults;
+mod slow_queries;

@@ -18,7 +18,6 @@ use tokio::sync::Notify;
 
 use super::{Counter, TestHost, faulty_cluster, in_virtual_time};
 use crate::app::{App, AppHandle};
-use crate::client::{Api, Client};
 use crate::service::RaftGroupService;
 use crate::support::cluster::{Cluster, Typed};
 use crate::support::transport::Link;
@@ -414,56 +413,4 @@ fn long_reads_leave_half_of_the_time_to_commands() {
         (reads.into_inner(), writes.into_inner())
     });
     assert!((40..=55).contains(&reads) && writes > 8 * reads, "{reads} reads, {writes} writes");
-}
-
-/// Sends queries that each wait for some milliseconds, all at once. Returns the milliseconds until
-/// the last is answered, and how often a query was started.
-fn run_remote_queries(delays_ms: impl IntoIterator<Item = u64>) -> (u64, u64) {
-    struct Delay;
-    impl Api for Delay {
-        type Command = i64;
-        type Reply = i64;
-        type Query = u64;
-        type Answer = u64;
-    }
-    let starts = Arc::new(AtomicU64::new(0));
-    let mut elapsed = Duration::ZERO;
-    in_virtual_time(async {
-        let host = TestHost::new();
-        let service = host.builder("a:1", "a:1").start_app(Counter(0)).await.unwrap();
-        let starts = Arc::clone(&starts);
-        let query = move |ms| {
-            starts.fetch_add(1, Ordering::Relaxed);
-            sleep_ms(ms).map(move |()| Ok(ms))
-        };
-        service.serve_async::<Delay, _>(|_, _| true, query).unwrap();
-        service.handle().propose(1).await.unwrap();
-        let client = Client::new(&host.runtime, "a:1").unwrap().group::<Delay>("g").unwrap();
-
-        let delays_ms = Vec::from_iter(delays_ms);
-        let clock = host.runtime.env().clock;
-        let started_at = clock.now();
-        let answers = try_join_all(delays_ms.iter().map(|ms| client.query(*ms))).await.unwrap();
-        assert_eq!(answers, delays_ms);
-        elapsed = clock.now().since(started_at);
-    });
-    (elapsed.as_millis() as u64, starts.load(Ordering::Relaxed))
-}
-
-#[test]
-fn batch_of_slow_remote_queries_completes() {
-    run_remote_queries([60; 100]);
-}
-
-#[test]
-fn short_remote_queries_of_one_request_run_concurrently() {
-    let (elapsed_ms, starts) = run_remote_queries([5; 200]);
-    assert!(elapsed_ms < 100, "{elapsed_ms} ms");
-    assert_eq!(starts, 200);
-}
-
-#[test]
-fn slow_remote_query_among_short_ones_starts_again_only_once() {
-    let (_, starts) = run_remote_queries([1, 1000, 2]);
-    assert_eq!(starts, 5);
 }

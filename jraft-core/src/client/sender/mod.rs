@@ -26,7 +26,9 @@ use tokio::sync::mpsc;
 use super::call::{Category, Kind, PendingCall};
 use super::load::{CommandCount, LoadMeter};
 use super::local::LocalMembers;
-use super::protocol::{self, CALL_OVERHEAD, MAX_CALLS, MAX_ERROR_BYTES, RequestHeader};
+use super::protocol::{
+    self, CALL_OVERHEAD, MAX_CALLS, MAX_ERROR_BYTES, Parts, RequestHeader, Ticket,
+};
 use super::queued_requests::LastResponse;
 use super::route::Route;
 use super::timeout::CallTimeout;
@@ -52,6 +54,10 @@ const MAX_MEMBER_WAIT_MS: u8 = 100;
 /// How long a member has to respond to commands, unless that is more than half of their timeout. An
 /// overload takes this long to detect, and a retry meanwhile would double the queue.
 const MIN_COMMAND_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long an answer may wait for the others of its request, unless a round trip takes longer.
+const MIN_COLLECTION_TIME: Duration = Duration::from_millis(3);
+/// The number of requests for further parts that do not count towards the window.
+const MAX_UNCOUNTED_PART_REQUESTS: usize = 256;
 
 /// A request in flight. A request without calls is a *probe*.
 struct Attempt {
@@ -63,11 +69,18 @@ struct Attempt {
     /// The size of the request.
     bytes: usize,
     first_sequence: Option<u64>,
+    /// When the calls were sent, if this request only fetches a further part of their response.
+    calls_sent_at: Option<MonoTime>,
 }
 
 impl Attempt {
     fn category(&self) -> Option<Category> {
         self.calls.first().map(PendingCall::category)
+    }
+
+    /// Returns whether the response may have several parts.
+    fn has_parts(&self) -> bool {
+        self.category() == Some(Category::Queries)
     }
 
     /// Fails the calls whose deadline has passed. The request continues for the others.
@@ -159,6 +172,8 @@ pub(super) struct Sender {
     windows: [RequestWindow; 2],
     load: LoadMeter,
     last_response: LastResponse,
+    /// When a member last completed a query.
+    last_answer_at: MonoTime,
     /// When members first and last reported the current or the previous overload.
     overload: Option<(MonoTime, MonoTime)>,
     last_attempt_number: u64,
@@ -209,6 +224,7 @@ impl Sender {
             windows: [RequestWindow::new(REQUESTS_PER_BURST); 2],
             load: LoadMeter::new(timeout.current()),
             last_response: LastResponse::default(),
+            last_answer_at: MonoTime::ZERO,
             overload: None,
             last_attempt_number: 0,
             responses: FuturesUnordered::new(),
@@ -452,13 +468,16 @@ impl Sender {
         let bytes: usize = in_flight().map(|attempt| attempt.bytes.min(MAX_REQUEST_BYTES)).sum();
         let has_room = calls < REQUESTS_PER_BURST * MAX_CALLS
             && bytes < REQUESTS_PER_BURST * MAX_REQUEST_BYTES;
-        self.windows[category as usize].opens_at(in_flight().count()).filter(|_| has_room)
+        // Slow queries must not keep the window closed.
+        let for_parts = in_flight().filter(|attempt| attempt.calls_sent_at.is_some()).count();
+        let requests = in_flight().count() - for_parts.min(MAX_UNCOUNTED_PART_REQUESTS);
+        self.windows[category as usize].opens_at(requests).filter(|_| has_room)
     }
 
     /// Takes the waiting calls that fit into one request, and numbers the new commands among them.
     fn take_batch(&mut self, category: Category, max_bytes: usize) -> Vec<PendingCall> {
         // The response must also fit into a frame if every call fails.
-        let max_calls = (max_bytes / MAX_ERROR_BYTES).clamp(1, MAX_CALLS);
+        let max_calls = (max_bytes / MAX_ERROR_BYTES).clamp(1, category.max_calls());
         let first_pending = self.first_pending();
         let waiting = &mut self.waiting[category as usize];
 
@@ -513,23 +532,56 @@ impl Sender {
         let first_of_others = self.first_pending();
         let first_pending = first_sequence.map_or(first_of_others, |own| own.min(first_of_others));
         let encoded = calls.iter().map(|call| call.to_call(first_pending));
-        let body = protocol::encode_request(self.request_header(&to), encoded);
-        let request = UserMessage::new(protocol::request_name(&self.group), body);
-        let bytes = request.body.len();
+        let has_parts = calls.first().is_some_and(|call| !call.is_command());
+        let parts = has_parts.then(|| self.parts(/* ticket */ None));
+        let body = protocol::encode_request(self.request_header(&to, parts), encoded);
 
-        let response = self.invoke(&to, request, &calls, now);
         if to == self.route.target {
             self.last_request_at = Some(now);
         } else {
             self.last_probe_at = Some(now);
         }
+        let attempt = Attempt {
+            to,
+            sent_at: now,
+            history_id: self.history_id,
+            calls,
+            bytes: body.len(),
+            first_sequence,
+            calls_sent_at: None,
+        };
+        self.start_attempt(attempt, body);
+    }
 
+    /// Asks `to` for the results of `calls`, which it has been running since `calls_sent_at`.
+    fn request_next_part(
+        &mut self,
+        to: Endpoint,
+        ticket: Ticket,
+        calls: Vec<PendingCall>,
+        calls_sent_at: MonoTime,
+    ) {
+        let header = self.request_header(&to, Some(self.parts(Some(ticket))));
+        let body = protocol::encode_request(header, std::iter::empty());
+        let attempt = Attempt {
+            to,
+            sent_at: self.env.clock.now(),
+            history_id: self.history_id,
+            calls,
+            bytes: body.len(),
+            first_sequence: None,
+            calls_sent_at: Some(calls_sent_at),
+        };
+        self.start_attempt(attempt, body);
+    }
+
+    fn start_attempt(&mut self, attempt: Attempt, body: Vec<u8>) {
+        let request = UserMessage::new(protocol::request_name(&self.group), body);
+        let response = self.invoke(&attempt.to, request, &attempt.calls, attempt.sent_at);
         self.last_attempt_number += 1;
         let attempt_number = self.last_attempt_number;
         self.responses
             .push(response.map(move |result| Response { attempt_number, result }).boxed());
-        let attempt =
-            Attempt { to, sent_at: now, history_id: self.history_id, calls, bytes, first_sequence };
         self.attempts.insert(attempt_number, attempt);
         assert_eq!(self.attempts.len(), self.responses.len(), "each attempt awaits one response");
     }
@@ -556,12 +608,23 @@ impl Sender {
         self.last_response.limit_wait(response, to.clone(), attempt_timeout, &self.env)
     }
 
-    fn request_header(&self, to: &Endpoint) -> RequestHeader {
+    fn parts(&self, ticket: Option<Ticket>) -> Parts {
+        let collection_time = self.load.round_trip().max(MIN_COLLECTION_TIME);
+        // The member may already have waited this long for the barrier.
+        let collection_ms = collection_time.as_millis().min(self.max_wait_ms().into());
+        Parts { collection_ms: collection_ms as u8, ticket }
+    }
+
+    fn request_header(&self, to: &Endpoint, parts: Option<Parts>) -> RequestHeader {
         let history_id = self.history_id.or_else(|| self.route.expected_history_id(to));
+        RequestHeader { history_id, max_wait_ms: self.max_wait_ms(), parts }
+    }
+
+    fn max_wait_ms(&self) -> u8 {
         // A call is sent only while a tenth of its timeout remains.
         let max_wait_ms =
             u8::try_from((self.timeout.current() / 20).as_millis()).unwrap_or(u8::MAX);
-        RequestHeader { history_id, max_wait_ms: max_wait_ms.min(MAX_MEMBER_WAIT_MS) }
+        max_wait_ms.min(MAX_MEMBER_WAIT_MS)
     }
 
     /// Returns the timeout of a request with `calls`. It grows with the age of the oldest call, so

@@ -9,7 +9,7 @@ use jraft_spi::{Endpoint, RaftError, Status};
 use super::{Attempt, Failures, SESSION_LIFETIME, Sender, Session, Unresponsive};
 use crate::client::call::{Category, Kind, PendingCall, error_of, retry_reason};
 use crate::client::local::LocalMembers;
-use crate::client::protocol::{self, GroupInfo};
+use crate::client::protocol::{self, GroupInfo, Response};
 use crate::command::{CommandResult, Completed};
 
 /// How long the client stays away from a member that has not responded to calls. Such a member may
@@ -20,22 +20,74 @@ const BURST_AGE: Duration = Duration::from_millis(100);
 /// An overload has ended if no member has reported it for this long.
 const OVERLOAD_GAP: Duration = Duration::from_secs(5);
 
+/// What a member knows about its group, and a result for each call.
+type Decoded = (GroupInfo, Vec<CommandResult>);
+
 impl Sender {
     pub(super) fn on_response(
         &mut self,
-        attempt: Attempt,
+        mut attempt: Attempt,
         response: Result<UserMessage, RpcError>,
     ) {
         let category = attempt.category();
-        let Attempt { to, sent_at, history_id, mut calls, .. } = attempt;
-        let has_timed_out = matches!(response, Err(RpcError::TimedOut { .. })) && !calls.is_empty();
+        let has_timed_out =
+            matches!(response, Err(RpcError::TimedOut { .. })) && category.is_some();
         // Another member would add the retries to the same queue, and has no limit yet.
-        let is_queued = has_timed_out && self.last_response.shows_moving_queue(&to, sent_at);
+        let is_queued =
+            has_timed_out && self.last_response.shows_moving_queue(&attempt.to, attempt.sent_at);
         if has_timed_out && !is_queued {
-            self.avoid(&to);
+            self.avoid(&attempt.to);
         }
 
-        let mut decoded = self.decode_response(&to, response, calls.len());
+        let response = self.decode_response(&attempt, response);
+        let decoded = response.map(|response| self.keep_pending_calls(&mut attempt, response));
+        let has_only_pending_calls = category.is_some() && attempt.calls.is_empty();
+        if !has_only_pending_calls {
+            self.on_outcome(attempt, decoded, is_queued);
+        }
+    }
+
+    /// Moves the calls that have no result yet from `attempt` to a request for the next part.
+    /// Returns the results of the others.
+    fn keep_pending_calls(&mut self, attempt: &mut Attempt, response: Response) -> Decoded {
+        let Response { info, results, ticket } = response;
+        let is_answer = |result: &CommandResult| matches!(result, CommandResult::Committed(..));
+        if attempt.has_parts() && results.iter().flatten().any(is_answer) {
+            self.last_answer_at = self.env.clock.now();
+        }
+        if let Some(ticket) = ticket {
+            let mut is_pending = results.iter().map(Option::is_none);
+            let pending: Vec<_> =
+                attempt.calls.extract_if(.., |_| is_pending.next() == Some(true)).collect();
+            let calls_sent_at = attempt.calls_sent_at.unwrap_or(attempt.sent_at);
+            self.leave_if_stuck(&attempt.to, calls_sent_at);
+            if pending.iter().any(PendingCall::is_awaited) {
+                self.request_next_part(attempt.to.clone(), ticket, pending, calls_sent_at);
+            }
+        }
+        (info, results.into_iter().flatten().collect())
+    }
+
+    /// Sends new calls elsewhere if `member` has answered no query for the time of an attempt. Its
+    /// queries may only be slow, so they continue, but its disk may also hang.
+    fn leave_if_stuck(&mut self, member: &Endpoint, calls_sent_at: MonoTime) {
+        let waiting_since = calls_sent_at.max(self.last_answer_at);
+        if self.env.clock.now().since(waiting_since) > self.timeout.first_attempt() {
+            self.avoid(member);
+            self.route.on_failure(member);
+        }
+    }
+
+    /// Handles the results of the calls of `attempt`, or the failure that is the result of each.
+    /// `is_queued` is whether the request has timed out in the queue of a member that works.
+    fn on_outcome(
+        &mut self,
+        attempt: Attempt,
+        mut decoded: Result<Decoded, CommandResult>,
+        is_queued: bool,
+    ) {
+        let category = attempt.category();
+        let Attempt { to, sent_at, history_id, mut calls, .. } = attempt;
         let is_command = category == Some(Category::Commands);
         let is_overloaded =
             is_command && decoded.as_ref().is_ok_and(|(info, _)| info.is_overloaded);
@@ -154,18 +206,20 @@ impl Sender {
         }
     }
 
-    /// Decodes the response to a request with `calls` calls. Fails with the result of each call.
+    /// Decodes the response to `attempt`. Fails with the result of each call.
     fn decode_response(
         &self,
-        from: &Endpoint,
+        attempt: &Attempt,
         response: Result<UserMessage, RpcError>,
-        calls: usize,
-    ) -> Result<(GroupInfo, Vec<CommandResult>), CommandResult> {
-        let response = response.map_err(|error| self.classify(from, error))?;
-        protocol::decode_response(&response.body, calls).map_err(|error| {
-            let message = format!("malformed response from {from}: {error}");
-            CommandResult::Unknown(Status::new(RaftError::EINTERNAL, message))
-        })
+    ) -> Result<Response, CommandResult> {
+        let from = &attempt.to;
+        let body = response.map_err(|error| self.classify(from, error))?.body;
+        protocol::decode_response(&body, attempt.calls.len(), attempt.has_parts()).map_err(
+            |error| {
+                let message = format!("malformed response from {from}: {error}");
+                CommandResult::Unknown(Status::new(RaftError::EINTERNAL, message))
+            },
+        )
     }
 
     /// Completes or requeues the calls of a request. Returns why the member has failed, if it has.
