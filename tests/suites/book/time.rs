@@ -1,6 +1,7 @@
 //! The samples of `docs/develop/time.md`.
 
 use super::*;
+use jraft_tests::world::World;
 
 use jraft_core::{App, ApplyContext, GroupTime};
 use std::{collections::BTreeMap, time::Duration};
@@ -138,18 +139,23 @@ struct ExpiredLeases(u32);
 impl ExpiredLeases {
     const LEASES: Leases = Leases { ttl: Duration::ZERO };
 
-    /// At one call of `on_time` per second, 200 leases would expire in each.
-    async fn wait_until_all_are_deleted(self, timeout: Duration) -> TestResult {
-        let dir = tempfile::tempdir()?;
-        let runtime = Runtime::builder().in_memory(&Network::new()).build()?;
+    /// Checks in virtual time that all leases expire without a pause between the batches of 200.
+    fn check_all_expire_at_once(self) {
+        let world = World::with_virtual_time();
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = world.runtime().build().unwrap();
         let builder = RaftGroupService::builder("leases", "a:1").initial_conf("a:1");
-        let service = builder.runtime(&runtime).data_dir(dir.path()).start_stored(self).await?;
+        let builder = builder.runtime(&runtime).data_dir(dir.path());
+        let service = world.block_on(builder.start_stored(self)).unwrap();
+
         let is_empty = |db: &jraft_db::sqlite::View| {
             let has_lease = db.prepare("SELECT 1 FROM leases").unwrap().exists([]).unwrap();
             (!has_lease).then_some(())
         };
-        tokio::time::timeout(timeout, service.handle().wait_for(is_empty)).await??;
-        Ok(service.shutdown().await?)
+        // The group takes 2.6 s to start. A pause of 20 ms after each batch would exceed this.
+        let deleted = world.timeout(Duration::from_secs(4), service.handle().wait_for(is_empty));
+        deleted.expect("the leases must expire at once").unwrap();
+        world.block_on(service.shutdown()).unwrap();
     }
 }
 
@@ -178,13 +184,13 @@ impl StoredApp for ExpiredLeases {
     }
 }
 
-#[tokio::test]
-async fn batches_of_expired_leases_follow_each_other_at_once() -> TestResult {
-    ExpiredLeases(15_000).wait_until_all_are_deleted(Duration::from_secs(60)).await
+#[test]
+fn batches_of_expired_leases_follow_each_other_at_once() {
+    ExpiredLeases(15_000).check_all_expire_at_once();
 }
 
-#[tokio::test]
+#[test]
 #[ignore = "takes several seconds"]
-async fn all_of_150_000_leases_with_one_deadline_expire() -> TestResult {
-    ExpiredLeases(150_000).wait_until_all_are_deleted(Duration::from_secs(300)).await
+fn all_of_150_000_leases_with_one_deadline_expire() {
+    ExpiredLeases(150_000).check_all_expire_at_once();
 }
