@@ -210,6 +210,12 @@ pub trait CliServiceExt {
         timeout: Duration,
     ) -> impl Future<Output = Inventory> + Send;
 
+    fn wait_for_election(
+        &self,
+        group: &GroupId,
+        conf: &Configuration,
+    ) -> impl Future<Output = Result<PeerId, Rejection>> + Send;
+
     fn list_processes<'a>(
         &'a self,
         inventory: &'a mut Inventory,
@@ -243,6 +249,14 @@ impl CliServiceExt for CliService {
         timeout: Duration,
     ) -> Inventory {
         Self::discover(self, inventory, seeds, timeout).await
+    }
+
+    async fn wait_for_election(
+        &self,
+        group: &GroupId,
+        conf: &Configuration,
+    ) -> Result<PeerId, Rejection> {
+        Self::wait_for_election(self, group, conf).await
     }
 
     fn list_processes<'a>(
@@ -281,6 +295,7 @@ pub trait TargetExt {
     fn download<F: Future<Output = Result<Sources, Status>> + Send>(
         &self,
         parts: &[Part],
+        election_timeout_ms: u64,
         find_sources: impl Fn() -> F + Send + Sync,
     ) -> impl Future<Output = Result<Downloaded, BackupError>> + Send;
 
@@ -304,9 +319,10 @@ impl TargetExt for Target {
     async fn download<F: Future<Output = Result<Sources, Status>> + Send>(
         &self,
         parts: &[Part],
+        election_timeout_ms: u64,
         find_sources: impl Fn() -> F + Send + Sync,
     ) -> Result<Downloaded, BackupError> {
-        Self::download(self, parts, find_sources).await
+        Self::download(self, parts, election_timeout_ms, find_sources).await
     }
 
     async fn copy(

@@ -187,6 +187,7 @@ fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
     drive! { driver,
         CliService::get_leader(cli, group, unreachable);
         CliService::wait_for_leader(cli, group, unreachable, SHORT_TIMEOUT * 10);
+        CliService::wait_for_election(cli, group, conf);
         CliService::leader_known_to(cli, group, peer);
         CliService::node_report(cli, group, peer);
         CliService::members(cli, group, conf);

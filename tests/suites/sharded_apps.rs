@@ -2,6 +2,7 @@
 
 mod health;
 mod identity;
+mod long_elections;
 mod values;
 
 use std::future::pending;
@@ -14,7 +15,9 @@ use jraft_cluster::admin::{Admin, ClusterStatus, InitOptions, RestoreOptions};
 use jraft_cluster::{BoxError, Cluster, ClusterClient, InDatabase, InMemory, Replica, Sharded};
 use jraft_core::client::Api;
 use jraft_core::members::Endpoint;
-use jraft_core::{App, ApplyContext, ApplyError, Error, Rejection, Runtime, StoredApp};
+use jraft_core::{
+    App, ApplyContext, ApplyError, Error, NodeOptions, Rejection, Runtime, StoredApp,
+};
 use jraft_db::rows::{Rows, Transaction};
 use jraft_tests::world::World;
 use serde::{Deserialize, Serialize};
@@ -151,6 +154,7 @@ type Starting = LocalBoxFuture<'static, jraft_cluster::Result<Cluster<Keys>>>;
 /// The machines of one cluster.
 struct Site {
     machines: [Option<Cluster<Keys>>; 4],
+    options: NodeOptions,
     world: World,
     dir: TempDir,
 }
@@ -175,22 +179,30 @@ fn seeds() -> String {
 impl Site {
     fn new() -> Self {
         let world = World::with_virtual_time();
-        Self { machines: Default::default(), world, dir: tempfile::tempdir().unwrap() }
+        Self {
+            machines: Default::default(),
+            options: NodeOptions::default(),
+            world,
+            dir: tempfile::tempdir().unwrap(),
+        }
     }
 
     /// Creates a cluster of three or four machines.
     fn create<S: Sharded<Api = Keys>>(machines: usize, shards: usize) -> Self {
-        let mut site = Self::new();
+        Self::new().with_machines::<S>(machines, shards)
+    }
+
+    fn with_machines<S: Sharded<Api = Keys>>(mut self, machines: usize, shards: usize) -> Self {
         let mut options = InitOptions::default();
         options.min_machines = Some(machines);
-        let admin = site.admin();
-        let starts = try_join_all((0..machines).map(|machine| site.starting::<S>(machine)));
+        let admin = self.admin();
+        let starts = try_join_all((0..machines).map(|machine| self.starting::<S>(machine)));
         let both = async { tokio::try_join!(starts, admin.init(shards, options)) };
-        let (started, ()) = site.world.block_on(both).unwrap();
-        for (slot, cluster) in site.machines.iter_mut().zip(started) {
+        let (started, ()) = self.world.block_on(both).unwrap();
+        for (slot, cluster) in self.machines.iter_mut().zip(started) {
             *slot = Some(cluster);
         }
-        site
+        self
     }
 
     fn runtime(&self) -> Runtime {
@@ -212,6 +224,7 @@ impl Site {
     fn starting<S: Sharded<Api = Keys>>(&self, machine: usize) -> Starting {
         let builder = Cluster::builder("keys", &address(machine))
             .seeds(&seeds())
+            .options(self.options.clone())
             .runtime(&self.runtime())
             .data_dir(self.dir.path().join(machine.to_string()));
         Box::pin(builder.start::<S>())

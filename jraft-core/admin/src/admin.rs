@@ -49,8 +49,8 @@ pub(crate) struct Admin {
     /// The PEERS argument, from which the other processes are discovered.
     pub(crate) peers: Configuration,
     pub(crate) group: Option<GroupId>,
-    /// How long `reset-peers` waits for leaders.
-    pub(crate) election_wait: Duration,
+    /// The longest wait for the result of a change.
+    pub(crate) operation_timeout: Duration,
     /// How long `status` and `can-restart` wait.
     pub(crate) health_wait: Duration,
     /// How long `cluster` waits for replicas to move.

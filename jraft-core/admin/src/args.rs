@@ -18,9 +18,6 @@ use crate::paths::local_path;
 use crate::secret::SecretCommand;
 use crate::typed::parse_duration;
 
-/// How long `reset-peers` waits for a leader. A member with priority 0 campaigns only after about
-/// ten election timeouts.
-const RESET_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_WAIT: Duration = Duration::from_secs(86_400);
 
 /// Administer a sharded cluster, or Raft groups of jraft or SOFAJRaft nodes
@@ -55,8 +52,9 @@ pub(crate) struct Args {
     #[arg(long, global = true)]
     pub(crate) json: bool,
     /// How long to wait for a membership change or snapshot, for `status` or `can-restart` to
-    /// succeed, or (at most 30 s) for a leader after `reset-peers`. If this time expires, the
-    /// operation is not cancelled [default: one day, and no wait for `status` and `can-restart`]
+    /// succeed, or for a leader after `reset-peers` (at most 30 s, or 30 election timeouts). If
+    /// this time expires, the operation is not cancelled [default: one day, and no wait for
+    /// `status` and `can-restart`]
     #[arg(long, global = true, value_name = "SECONDS", value_parser = parse_wait)]
     wait: Option<Duration>,
     /// Connect with gRPC instead of bolt: for nodes with rpc_protocol=grpc, and for SOFAJRaft with
@@ -126,11 +124,6 @@ impl Args {
     /// Returns how long `status` and `can-restart` wait.
     pub(crate) fn health_wait(&self) -> Duration {
         self.wait.unwrap_or_default()
-    }
-
-    /// Returns how long `reset-peers` waits for a leader.
-    pub(crate) fn election_wait(&self) -> Duration {
-        self.operation_timeout().min(RESET_LEADER_TIMEOUT)
     }
 }
 

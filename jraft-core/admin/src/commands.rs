@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::admin::{Admin, endpoints};
 use crate::args::{Args, Command};
-use crate::members::{LEADER_TIMEOUT, Members};
+use crate::members::Members;
 use crate::output::{Failure, Output, count_of, rejection, summarize};
 use crate::progress;
 
@@ -149,7 +149,7 @@ impl Admin {
     async fn check_hash_of(&self, group: &Group) -> Result<(), Error> {
         group.check_same_group().map_err(Rejection::Invalid)?;
         let view = &group.view().status;
-        self.cli.wait_for_leader(&view.group, &view.conf, LEADER_TIMEOUT).await?;
+        self.cli.wait_for_election(&view.group, &view.conf).await?;
         let check = self.cli.check_hash(&view.group, &view.conf).await?;
         if check.is_consistent() {
             return Ok(());

@@ -3,6 +3,7 @@
 use std::slice;
 use std::time::Duration;
 
+use jraft_core::internal::CliServiceExt;
 use jraft_core::status::NodeReport;
 use jraft_core::{Configuration, GroupId, PeerId, RaftError, Status};
 use serde_json::json;
@@ -13,9 +14,8 @@ use crate::output::{Failure, Output, confirm};
 
 /// How long a query waits for a leader.
 const QUERY_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a command that changes the group waits for a leader. Longer than for a query, because
-/// the previous command may have triggered an election.
-pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the target of a transfer may take to become the leader. It waits for no timeout.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs commands against one group.
@@ -38,7 +38,7 @@ impl Members<'_> {
         let voters = |voters: Vec<PeerId>| Output::voters_after_change(&voters);
         let learners = |learners: Vec<PeerId>| Output::peers("learners", &learners);
         Ok(match command {
-            Leader => leader_output(&self.wait_for_leader(QUERY_LEADER_TIMEOUT).await?),
+            Leader => leader_output(&self.wait_for_leader().await?),
             Peers { alive } => Output::peers("peers", self.list(*alive).await?.peers()),
             Learners { alive } => Output::peers("learners", self.list(*alive).await?.learners()),
             GroupCommand::Add { peer } => voters(cli.add_peer(group, peers, peer).await?),
@@ -56,12 +56,13 @@ impl Members<'_> {
     /// Waits for a leader, and fails if the members are split into two groups that both have a node
     /// in PEERS. The operator can remove a member of the other group, by omitting it from PEERS.
     async fn prepare_change(&self) -> Result<(), Failure> {
-        self.wait_for_leader(LEADER_TIMEOUT).await?;
+        // The previous command may have triggered an election.
+        self.admin.cli.wait_for_election(self.group, &self.admin.peers).await?;
         self.admin.check_one_group(self.group).await
     }
 
     async fn list(&self, only_alive: bool) -> Result<Configuration, Failure> {
-        self.wait_for_leader(QUERY_LEADER_TIMEOUT).await?;
+        self.wait_for_leader().await?;
         if only_alive {
             return Ok(self.admin.cli.alive_members(self.group, &self.admin.peers).await?);
         }
@@ -73,11 +74,11 @@ impl Members<'_> {
     async fn transfer(&self, to: Option<&PeerId>) -> Result<Output, Failure> {
         let Admin { cli, peers, runtime, .. } = self.admin;
         let group = self.group;
-        let old = self.wait_for_leader(LEADER_TIMEOUT).await?;
+        let old = cli.wait_for_election(group, peers).await?;
         cli.transfer_leader(group, peers, to).await?;
 
         let env = runtime.env();
-        let deadline = env.clock.now() + LEADER_TIMEOUT;
+        let deadline = env.clock.now() + TRANSFER_TIMEOUT;
         while env.clock.now() < deadline {
             if let Ok(leader) = cli.get_leader(group, peers).await
                 && to.map_or(leader != old, |to| leader == *to)
@@ -90,8 +91,9 @@ impl Members<'_> {
         Err(Failure::unknown(Status::new(RaftError::ETIMEDOUT, message)))
     }
 
-    async fn wait_for_leader(&self, timeout: Duration) -> Result<PeerId, Failure> {
-        Ok(self.admin.cli.wait_for_leader(self.group, &self.admin.peers, timeout).await?)
+    async fn wait_for_leader(&self) -> Result<PeerId, Failure> {
+        let Admin { cli, peers, .. } = self.admin;
+        Ok(cli.wait_for_leader(self.group, peers, QUERY_LEADER_TIMEOUT).await?)
     }
 
     async fn members(&self) -> Result<Configuration, Failure> {
@@ -186,7 +188,7 @@ impl Members<'_> {
     /// Fails during a joint configuration, in which the leader already lists the new voters
     /// although the change may still be reverted.
     async fn check_change_committed(&self) -> Result<(), Failure> {
-        let leader = self.wait_for_leader(QUERY_LEADER_TIMEOUT).await?;
+        let leader = self.wait_for_leader().await?;
         match self.admin.cli.node_report(self.group, &leader).await {
             Ok(report) if report.status.old_conf.is_empty() => Ok(()),
             Ok(_) => {

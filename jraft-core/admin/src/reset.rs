@@ -1,5 +1,7 @@
 //! The `reset-peers` command, which forces configurations after permanent quorum loss.
 
+use std::time::Duration;
+
 use jraft_core::admin::GroupResults;
 use jraft_core::internal::CliServiceExt;
 use jraft_core::internal::health::NodeReportExt;
@@ -26,6 +28,10 @@ enum Plan<'a> {
     },
     Fail(Error),
 }
+
+/// How long `reset-peers` waits for a leader. A member with priority 0 campaigns only after about
+/// ten election timeouts.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Admin {
     /// Forces the configurations, and waits until each group has a leader.
@@ -114,7 +120,9 @@ impl Admin {
         results: &mut GroupResults,
     ) {
         let env = self.runtime.env();
-        let deadline = env.clock.now() + self.election_wait;
+        let timeouts = before.groups.values().map(|group| group.view().scale_wait(LEADER_TIMEOUT));
+        let timeout = timeouts.max().unwrap_or_default().min(self.operation_timeout);
+        let deadline = env.clock.now() + timeout;
         let mut pending: Vec<&GroupId> = before.groups.keys().collect();
         pending.retain(|group| results.get(*group).is_none_or(Result::is_ok));
 

@@ -91,11 +91,17 @@ impl<P: Api> ClusterClient<P> {
     /// Returns a client whose calls may take this long, including all retries. The default is that
     /// of [`Client::timeout`].
     ///
-    /// Once a shard has had no leader for that time, and for at least 3 s, its calls fail at once.
-    /// Those that are pending then time out.
+    /// Once a shard has had no leader for that time, and for at least 3 s and three election
+    /// timeouts, its calls fail at once. Those that are pending then time out.
     #[must_use = "this returns the modified client"]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { router: Router::new(&self.router.directory, Some(timeout)), ..self.clone() }
+    }
+
+    /// Returns the timeout from [`with_timeout`](Self::with_timeout). Without one, returns 10 s, or
+    /// ten election timeouts of the machines if that is longer.
+    pub fn timeout(&self) -> Duration {
+        self.router.timeout()
     }
 
     /// Returns the shard that stores `key`, according to its [hash slot](slot_of).
@@ -299,12 +305,13 @@ impl<P: Api> Router<P> {
     }
 
     fn timeout(&self) -> Duration {
-        self.timeout.unwrap_or(DEFAULT_TIMEOUT)
+        self.timeout.unwrap_or_else(|| self.directory.scale_wait(DEFAULT_TIMEOUT))
     }
 
     /// Returns whether a group has had no leader for longer than a call would wait for one.
     fn is_down(&self, group: Group) -> bool {
-        self.directory.leaderless_for(group) > self.timeout().max(FAULT_TIME)
+        let time = self.directory.leaderless_for(group);
+        time > FAULT_TIME && time > self.timeout().max(self.directory.scale_wait(FAULT_TIME))
     }
 
     /// Returns the client of a group. It follows a move by itself, but is replaced after one, in

@@ -135,6 +135,9 @@ pub(crate) struct Report {
     pub(crate) replicas: BTreeMap<Group, ReplicaState>,
     /// The version of this library.
     pub(crate) library_version: String,
+    /// Its option of that name. A build of 00c3e06d does not send this.
+    #[serde(default)]
+    pub(crate) election_timeout_ms: u64,
     pub(crate) health: Health,
 }
 

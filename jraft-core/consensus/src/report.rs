@@ -7,9 +7,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use jraft_spi::metrics::HistogramSnapshot;
-use jraft_spi::{Endpoint, Fault, HistoryId, LogId, LogIndex, PeerId, ProblemKind};
+use jraft_spi::{Endpoint, Fault, HistoryId, LogId, LogIndex, NodeOptions, PeerId, ProblemKind};
 use serde::{Deserialize, Serialize};
 
 use crate::health::report::new_report;
@@ -54,6 +55,8 @@ pub struct NodeReport {
     pub group_time_ms: Option<u64>,
     /// Time since the known leader last changed, including a change to no leader.
     pub leader_age_ms: u64,
+    /// The election timeout that is in effect. 0 from SOFAJRaft and from an older binary.
+    pub election_timeout_ms: u64,
     /// The last index included in the backup that the node keeps, or else in its newest snapshot.
     /// 0 if it has neither, and for a `StoredApp`, which saves only checkpoints.
     pub full_snapshot: LogIndex,
@@ -122,6 +125,12 @@ impl NodeReport {
     /// Returns whether the node has a [fault](Self::faults) of this kind.
     pub fn has_fault(&self, kind: ProblemKind) -> bool {
         self.faults_of(kind).next().is_some()
+    }
+
+    /// Returns `wait`, which outlasts an election with the default options, for those of this node.
+    #[doc(hidden)]
+    pub fn scale_wait(&self, wait: Duration) -> Duration {
+        NodeOptions::scale_wait(wait, self.election_timeout_ms)
     }
 
     /// Returns whether the node passes all checks except [`Check::Space`], as `/readyz` does.

@@ -215,7 +215,8 @@ impl CliService {
     ///   exists, with `EHOSTDOWN` if one does not respond, and with `EINVAL` if one has no seeds.
     ///   Also with `EINVAL` if a seed is not the own address of the node that responds there: use
     ///   [`init_members`](Self::init_members).
-    /// - [`Error::Unknown`] if there is no leader after another 20 s. The call can be repeated.
+    /// - [`Error::Unknown`] if there is no leader after another 20 s, or 20 election timeouts if
+    ///   that is longer. The call can be repeated.
     ///
     /// # Cancel safety
     /// If the future is dropped, the group may still be created.

@@ -219,7 +219,7 @@ impl CliService {
 
     /// Fetches and merges all pages of a process's reports. `timeout` applies to each page.
     #[inline(never)]
-    fn fetch_reports<'a>(
+    pub(super) fn fetch_reports<'a>(
         &'a self,
         endpoint: &'a Endpoint,
         group: Option<&'a GroupId>,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use jraft_consensus::Rejection;
 use jraft_spi::env::{BoxFuture, MonoTime};
-use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, RaftError, Status};
+use jraft_spi::{Configuration, Endpoint, GroupId, NodeOptions, PeerId, RaftError, Status};
 
 use super::cli_service::CliService;
 use crate::rejection;
@@ -18,6 +18,8 @@ pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// addresses: if the list accidentally mixes two groups with the same name, the leader of the first
 /// address's group is usually returned.
 const STAGGER_DELAY: Duration = Duration::from_millis(50);
+/// Outlasts an election with the default options.
+const ELECTION_WAIT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 impl CliService {
@@ -53,6 +55,39 @@ impl CliService {
     ) -> Result<PeerId, Rejection> {
         let should_retry = true;
         self.find_leader(group, conf, timeout, should_retry).await
+    }
+
+    /// Like [`wait_for_leader`](Self::wait_for_leader), for 5 s, or for five of the group's
+    /// election timeouts if that is longer.
+    pub(crate) async fn wait_for_election(
+        &self,
+        group: &GroupId,
+        conf: &Configuration,
+    ) -> Result<PeerId, Rejection> {
+        let error = match self.wait_for_leader(group, conf, ELECTION_WAIT).await {
+            Err(error) if error.status().is(RaftError::EAGAIN) => error,
+            result => return result,
+        };
+        let election_timeout_ms = self.election_timeout_ms(group, conf).await;
+        let remaining = NodeOptions::scale_wait(ELECTION_WAIT, election_timeout_ms) - ELECTION_WAIT;
+        if remaining.is_zero() {
+            return Err(error);
+        }
+        self.wait_for_leader(group, conf, remaining).await
+    }
+
+    /// Returns the election timeout of the first voter in `conf` that tells it, or else 0.
+    pub(crate) async fn election_timeout_ms(&self, group: &GroupId, conf: &Configuration) -> u64 {
+        let ask = |peer| self.fetch_reports(PeerId::endpoint(peer), Some(group), DISCOVERY_TIMEOUT);
+        let mut responses: FuturesUnordered<_> = conf.peers().iter().map(ask).collect();
+        while let Some(response) = responses.next().await {
+            let nodes = response.map(|page| page.nodes).unwrap_or_default();
+            let mut timeouts = nodes.iter().map(|(report, _)| report.election_timeout_ms);
+            if let Some(timeout_ms) = timeouts.find(|timeout_ms| *timeout_ms > 0) {
+                return timeout_ms;
+            }
+        }
+        0
     }
 
     #[inline(never)]

@@ -158,7 +158,9 @@ impl CliService {
     async fn wait_until_as_healthy(&self, mut groups: Vec<&GroupId>, before: &Inventory) {
         // Skip the processes that did not respond, because each poll would wait for their timeout.
         let listed: Vec<Endpoint> = before.process_reports.keys().cloned().collect();
-        let deadline = self.env.clock.now() + HEALTH_TIMEOUT;
+        let timeouts =
+            groups.iter().map(|name| before.groups[*name].view().scale_wait(HEALTH_TIMEOUT));
+        let deadline = self.env.clock.now() + timeouts.max().unwrap_or_default();
         while !groups.is_empty() && self.env.clock.now() < deadline {
             self.env.sleep(HEALTH_POLL_INTERVAL).await;
             let mut after = Inventory::default();

@@ -17,8 +17,6 @@ use crate::status::inventory::{Group, Inventory};
 
 /// The maximum number of membership changes in flight.
 const CONCURRENT_CHANGES: usize = 16;
-/// How long to wait for the leader of a group. The old process may have just stopped.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of attempts per group, if the leader changes or another change is in progress.
 const MAX_ATTEMPTS: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -172,7 +170,8 @@ impl Replacement<'_> {
         let mut unknown_outcome = None;
         loop {
             attempts += 1;
-            let leader = self.cli.wait_for_leader(group, &conf, LEADER_TIMEOUT).await;
+            // The old process may have just stopped.
+            let leader = self.cli.wait_for_election(group, &conf).await;
             let has_leader = leader.is_ok();
             let result = match leader {
                 Ok(leader) => self.attempt(group, leader, &new).await,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jraft_consensus::Rejection;
 use jraft_spi::rpc::RpcError;
-use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
+use jraft_spi::{Configuration, GroupId, NodeOptions, PeerId, RaftError, Status};
 use serde::de::DeserializeOwned;
 
 use super::cli_service::CliService;
@@ -27,6 +27,16 @@ const HANDOVER_TIME: Duration = Duration::from_secs(3);
 /// pause or an election, and then replays it.
 const MAX_RUNS: u32 = 3;
 
+/// The group that runs a script.
+struct Target<'a> {
+    group: &'a GroupId,
+    conf: &'a Configuration,
+    /// [`RETRY_TIME`] for the group's election timeout.
+    retry_time: Duration,
+    /// [`HANDOVER_TIME`] for the group's election timeout.
+    handover_time: Duration,
+}
+
 impl CliService {
     /// Runs the queries in `script` on the database of a `StoredApp`, as one linearizable read.
     ///
@@ -40,6 +50,8 @@ impl CliService {
     ///   so it is not sent to the next one.
     /// - `EIO`: the database of the leader has failed, and no other member has taken over in 3 s.
     /// - Any other: no leader has responded for 15 s.
+    ///
+    /// Both times grow in proportion to an election timeout of more than 1 s.
     pub async fn query_sql(
         &self,
         group: &GroupId,
@@ -48,7 +60,7 @@ impl CliService {
         time_limit: Duration,
     ) -> Result<SqlResult, Rejection> {
         let request = SqlRequest::Query(checked_script(script, time_limit)?);
-        let result = self.run_script(group, conf, &request, time_limit).await;
+        let result = self.run_script(&self.target(group, conf).await, &request, time_limit).await;
         result.map_err(without_effect)
     }
 
@@ -70,29 +82,36 @@ impl CliService {
         time_limit: Duration,
     ) -> Result<SqlResult, Error> {
         let script = checked_script(script, time_limit)?;
+        let target = self.target(group, conf).await;
         let new_id = |leader| self.send(group, leader, &SqlRequest::NewRequestId, REQUEST_TIMEOUT);
-        let id = self.retry_sql(group, conf, Duration::ZERO, new_id).await;
+        let id = self.retry_sql(&target, Duration::ZERO, new_id).await;
         let id = id.map_err(without_effect)?;
-        self.run_script(group, conf, &SqlRequest::Write(id, script), time_limit).await
+        self.run_script(&target, &SqlRequest::Write(id, script), time_limit).await
+    }
+
+    async fn target<'a>(&self, group: &'a GroupId, conf: &'a Configuration) -> Target<'a> {
+        let election_timeout_ms = self.election_timeout_ms(group, conf).await;
+        let retry_time = NodeOptions::scale_wait(RETRY_TIME, election_timeout_ms);
+        let handover_time = NodeOptions::scale_wait(HANDOVER_TIME, election_timeout_ms);
+        Target { group, conf, retry_time, handover_time }
     }
 
     async fn run_script(
         &self,
-        group: &GroupId,
-        conf: &Configuration,
+        target: &Target<'_>,
         request: &SqlRequest,
         time_limit: Duration,
     ) -> Result<SqlResult, Error> {
         let run_time = time_limit * MAX_RUNS;
-        let timeout = run_time + RETRY_TIME;
+        let timeout = run_time + target.retry_time;
         let attempt = |leader| async {
-            match self.send(group, leader, request, timeout).await? {
+            match self.send(target.group, leader, request, timeout).await? {
                 SqlResponse::Succeeded(result) => Ok(Ok(result)),
                 SqlResponse::Failed(message) => Ok(Err(message)),
                 SqlResponse::Unknown(status) => Err(Error::Unknown(status)),
             }
         };
-        let outcome = self.retry_sql(group, conf, run_time, attempt).await?;
+        let outcome = self.retry_sql(target, run_time, attempt).await?;
         outcome.map_err(|message| Rejection::Query(Status::new(RaftError::EINVAL, message)).into())
     }
 
@@ -100,15 +119,14 @@ impl CliService {
     /// unknown extends the retries by `run_time`, and makes that of a later failure unknown too.
     async fn retry_sql<T, F: Future<Output = Result<T, Error>>>(
         &self,
-        group: &GroupId,
-        conf: &Configuration,
+        target: &Target<'_>,
         run_time: Duration,
         attempt: impl Fn(PeerId) -> F,
     ) -> Result<T, Error> {
         let started_at = self.env.clock.now();
         let mut unknown = None;
         loop {
-            let error = match self.try_on_leaders(group, conf, &attempt).await {
+            let error = match self.try_on_leaders(target, &attempt).await {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             };
@@ -118,7 +136,8 @@ impl CliService {
             if !error.is_rejected() {
                 unknown = Some(error.clone());
             }
-            let max_time = if unknown.is_some() { RETRY_TIME + run_time } else { RETRY_TIME };
+            let max_time =
+                target.retry_time + if unknown.is_some() { run_time } else { Duration::ZERO };
             if is_final || self.env.clock.now().since(started_at) >= max_time {
                 return Err(unknown.unwrap_or(error));
             }
@@ -127,13 +146,13 @@ impl CliService {
     }
 
     /// Runs `attempt` on the leader. If its database fails, also on each successor that follows
-    /// within [`HANDOVER_TIME`].
+    /// within the `handover_time`.
     async fn try_on_leaders<T, F: Future<Output = Result<T, Error>>>(
         &self,
-        group: &GroupId,
-        conf: &Configuration,
+        target: &Target<'_>,
         attempt: impl Fn(PeerId) -> F,
     ) -> Result<T, Error> {
+        let Target { group, conf, .. } = *target;
         let mut leader = self.get_leader(group, conf).await?;
         let mut failed = Vec::new();
         loop {
@@ -151,7 +170,7 @@ impl CliService {
                     }
                 }
             };
-            let Some(next) = self.env.timeout(HANDOVER_TIME, successor).await else {
+            let Some(next) = self.env.timeout(target.handover_time, successor).await else {
                 return result;
             };
             leader = next;

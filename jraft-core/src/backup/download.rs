@@ -16,7 +16,7 @@ use jraft_consensus::admission::hold::MAX_HOLD_TIME;
 use jraft_consensus::snapshot::send::MAX_INTERRUPTION;
 use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::snapshot::SnapshotTable;
-use jraft_spi::{Configuration, Endpoint, GroupId, RaftError, Status};
+use jraft_spi::{Configuration, Endpoint, GroupId, NodeOptions, RaftError, Status};
 
 use super::target::Part;
 use super::{BackupError, BackupKind, Description, Target};
@@ -78,8 +78,9 @@ impl Target {
     /// for milliseconds, and at most for two seconds per attempt.
     ///
     /// # Errors
-    /// Returns [`BackupError::Remote`] if the group cannot be captured for 20 s, if the transfer
-    /// fails four times, or if the leader needs the disk space that the backup holds (`ENOSPC`).
+    /// Returns [`BackupError::Remote`] if the group cannot be captured for 20 s (or 20 election
+    /// timeouts, if that is longer), if the transfer fails four times, or if the leader needs the
+    /// disk space that the backup holds (`ENOSPC`).
     /// Returns [`BackupError::Local`] if a write to the directory fails, or hangs for a minute.
     /// With TLS, the runtime needs an administrator's certificate.
     ///
@@ -93,7 +94,10 @@ impl Target {
         let find_source =
             || async move { Ok([(group.clone(), self.find_source(group, members).await?)].into()) };
         let parts = [Part { group: group.clone(), subdir: None }];
-        let Downloaded { mut tables, description } = self.download(&parts, find_source).await?;
+        let election_timeout_ms =
+            CliService::new(&self.runtime).election_timeout_ms(group, members).await;
+        let Downloaded { mut tables, description } =
+            self.download(&parts, election_timeout_ms, find_source).await?;
         self.run_step(|disk, dir| description.store(disk, dir)).await?;
         Ok(tables.remove(0))
     }
@@ -130,9 +134,11 @@ impl Target {
     pub(crate) async fn download<F: Future<Output = Result<Sources, Status>> + Send>(
         &self,
         parts: &[Part],
+        election_timeout_ms: u64,
         find_sources: impl Fn() -> F + Sync,
     ) -> Result<Downloaded, BackupError> {
-        self.download_boxed(parts, &|| Box::pin(find_sources())).await
+        let retry_time = NodeOptions::scale_wait(CAPTURE_RETRY_TIME, election_timeout_ms);
+        self.download_boxed(parts, retry_time, &|| Box::pin(find_sources())).await
     }
 
     async fn add_versions(
@@ -152,13 +158,14 @@ impl Target {
     fn download_boxed<'a>(
         &'a self,
         parts: &'a [Part],
+        retry_time: Duration,
         find_sources: &'a FindSources<'a>,
     ) -> BoxFuture<'a, Result<Downloaded, BackupError>> {
         Box::pin(async move {
             let mut restarts = 0;
             loop {
                 let attempt = self
-                    .capture(parts, find_sources, restarts)
+                    .capture(parts, retry_time, find_sources, restarts)
                     .await
                     .map_err(BackupError::Remote)?;
                 let description = attempt.describe(parts);
@@ -196,11 +203,12 @@ impl Target {
     async fn capture(
         &self,
         parts: &[Part],
+        retry_time: Duration,
         find_sources: &FindSources<'_>,
         restarts: u32,
     ) -> Result<Attempt, Status> {
         let env = self.runtime.env();
-        let deadline = env.clock.now() + CAPTURE_RETRY_TIME;
+        let deadline = env.clock.now() + retry_time;
         let mut warn_at = Some(env.clock.now() + SILENT_RETRY_TIME);
         let mut hold_time = FIRST_HOLD_TIME;
         loop {

@@ -87,8 +87,9 @@ impl Admin {
     ///
     /// # Errors
     /// Fails if `dir` is not writable or hangs for a minute, if it holds anything but an
-    /// interrupted backup, if a shard has no quorum for 20 s, or if the clients need the disk space
-    /// that the backup holds. The directory then cannot be restored, and the call can be repeated.
+    /// interrupted backup, if a shard has no quorum for 20 s (or 20 election timeouts, if that is
+    /// longer), or if the clients need the disk space that the backup holds. The directory then
+    /// cannot be restored, and the call can be repeated.
     pub async fn backup(&self, dir: impl Into<PathBuf>) -> Result<BackupInfo> {
         self.backup_boxed(dir.into(), /* needs_quorum */ true).await
     }
@@ -116,7 +117,8 @@ impl Admin {
                     if needs_quorum { self.leaders().await } else { self.newest_copies().await };
                 sources.map_err(|error| error.to_status())
             };
-            let Downloaded { tables, description } = target.download(&parts, find_sources).await?;
+            let Downloaded { tables, description } =
+                target.download(&parts, self.directory.election_timeout_ms(), find_sources).await?;
             // A migration may have been captured that the earlier placement did not record.
             self.directory.refresh().await;
             self.complete(target, &*self.directory.current()?, &tables, description).await

@@ -142,7 +142,8 @@ impl Admin {
                 version = placement.version;
                 self.install(placement).await?;
             }
-            self.wait(version, "groups serve", 3 * RETRY_TIME, count_groups_not_serving).await
+            let timeout = 3 * self.directory.scale_wait(RETRY_TIME);
+            self.wait(version, "groups serve", timeout, count_groups_not_serving).await
         })
     }
 
@@ -167,7 +168,8 @@ impl Admin {
                 return Ok(plan);
             }
             let now = env.clock.now();
-            let deadline = *deadline.get_or_insert(now + ELECTION_TIME);
+            let deadline =
+                *deadline.get_or_insert_with(|| now + self.directory.scale_wait(ELECTION_TIME));
             if now >= deadline {
                 return Ok(plan);
             }

@@ -263,15 +263,15 @@ impl Admin {
         step: impl Fn() -> F,
     ) -> Result<T> {
         let env = &self.directory.env;
-        let mut deadline = None;
+        let mut first_failure_at = None;
         loop {
             let result = step().await;
             if matches!(result, Ok(_) | Err(Error::Exists | Error::AccessDenied(_))) {
                 return result;
             }
             let now = env.clock.now();
-            let deadline = *deadline.get_or_insert_with(|| now + RETRY_TIME.min(self.timeout));
-            if now >= deadline {
+            let retry_time = self.directory.scale_wait(RETRY_TIME).min(self.timeout);
+            if now.since(*first_failure_at.get_or_insert(now)) >= retry_time {
                 return result;
             }
             env.sleep(POLL_INTERVAL).await;

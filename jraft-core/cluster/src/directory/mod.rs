@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use jraft_core::Runtime;
 use jraft_core::env::Env;
 use jraft_core::internal::RuntimeExt;
 use jraft_core::members::Endpoint;
+use jraft_core::{NodeOptions, Runtime};
 use parking_lot::Mutex;
 
 use crate::error::{Error, Result, ensure};
@@ -23,7 +23,7 @@ use crate::protocol::{Process, ReplicaState, Report};
 use crate::sync::Watch;
 
 /// How long a machine must be unreachable, or a group without a leader, until that is reported. It
-/// spans several probes and an election.
+/// spans several probes, and an election with the default options.
 pub(crate) const FAULT_TIME: Duration = Duration::from_secs(3);
 
 pub(crate) struct Directory {
@@ -67,6 +67,8 @@ struct Observed {
     clusters: BTreeMap<Endpoint, u32>,
     down_for: BTreeMap<Endpoint, Duration>,
     leaderless_for: BTreeMap<Group, Duration>,
+    /// The longest one among the machines that responded last.
+    election_timeout_ms: u64,
 }
 
 /// Parses a comma-separated list of `host:port`, which may be empty.
@@ -187,6 +189,8 @@ impl Directory {
             }
         }
         observed.reports.insert(address, report);
+        let timeouts = observed.reports.values().flatten().map(|report| report.election_timeout_ms);
+        observed.election_timeout_ms = timeouts.max().unwrap_or(observed.election_timeout_ms);
         drop(observed);
         if self.own.is_none() {
             self.adopt_outages();
@@ -306,10 +310,21 @@ impl Directory {
         self.observed.lock().leaderless_for.remove(&group);
     }
 
-    /// Returns the groups that have had no leader for [`FAULT_TIME`], each with its time.
+    pub(crate) fn election_timeout_ms(&self) -> u64 {
+        self.observed.lock().election_timeout_ms
+    }
+
+    /// Returns `wait`, which outlasts an election with the default options, for those of the
+    /// machines.
+    pub(crate) fn scale_wait(&self, wait: Duration) -> Duration {
+        NodeOptions::scale_wait(wait, self.election_timeout_ms())
+    }
+
+    /// Returns the groups that have had no leader for longer than an election, each with its time.
     pub(crate) fn outages(&self) -> BTreeMap<Group, Duration> {
+        let min_time = self.scale_wait(FAULT_TIME);
         let mut outages = self.observed.lock().leaderless_for.clone();
-        outages.retain(|_, time| *time >= FAULT_TIME);
+        outages.retain(|_, time| *time >= min_time);
         outages
     }
 

@@ -303,6 +303,7 @@ impl ClusterBuilder {
                 replicas: [].into(),
                 protocol_version: PROTOCOL_VERSION,
                 library_version: env!("CARGO_PKG_VERSION").into(),
+                election_timeout_ms: options.election_timeout_ms,
                 health: Health::default(),
             };
             let host = Host::new(directory, listen, options, data, report);

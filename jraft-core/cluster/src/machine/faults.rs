@@ -55,7 +55,7 @@ impl FaultHistory {
             report.replicas.range(Group::Shard(0)..).any(|(_, state)| *state >= needed)
         };
         self.ready_for = if reports.iter().any(can_call_shard) {
-            READY_WITHOUT_LEADER
+            directory.scale_wait(READY_WITHOUT_LEADER)
         } else {
             self.ready_for.saturating_sub(interval)
         };

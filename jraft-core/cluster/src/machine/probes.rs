@@ -28,10 +28,11 @@ pub(super) fn startup_problems(host: &Host) -> Vec<String> {
     };
 
     let nodes = host.replicas.lock().clone();
+    let outage_time = host.directory.scale_wait(OUTAGE_TIME);
     let mut problems = Vec::new();
     for (group, assignment) in placement.groups() {
         let node = nodes.get(&group).and_then(Option::as_ref);
-        let is_available = host.faults.lock().unavailable_for(group) < OUTAGE_TIME;
+        let is_available = host.faults.lock().unavailable_for(group) < outage_time;
         if is_available && let Some(problem) = replica_problem(host, assignment, node) {
             problems.push(format!("{group}: {problem}"));
         }

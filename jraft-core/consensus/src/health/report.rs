@@ -40,6 +40,7 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         wall_ms: 0,
         group_time_ms: None,
         leader_age_ms: 0,
+        election_timeout_ms: 0,
         full_snapshot: LogIndex::ZERO,
         transfers: Vec::new(),
         failure_tolerance: None,

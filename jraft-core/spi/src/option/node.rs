@@ -30,7 +30,7 @@ options! {
     pub struct NodeOptions {
         /// How long a follower waits without contact from the leader before it campaigns. A random
         /// delay of up to `max_election_delay_ms` is added (milliseconds; SOFAJRaft: 1000).
-        election_timeout_ms: u64 = 1000, 10..=JAVA_INT_MAX,
+        election_timeout_ms: u64 = DEFAULT_ELECTION_TIMEOUT_MS, 10..=JAVA_INT_MAX,
             because "heartbeats are at least 10 ms apart, so a shorter timeout would depose healthy \
              leaders";
         /// Overrides the election priority that the configuration lists for this node; -1 means no
@@ -153,6 +153,16 @@ impl NodeOptions {
         MIN_DEFAULT_REQUEST_TIMEOUT.max(election_timeout * 5).max(for_evaluation)
     }
 
+    /// Lengthens `wait`, which outlasts an election with the default options, in proportion to a
+    /// longer `election_timeout_ms`.
+    #[doc(hidden)]
+    pub fn scale_wait(wait: Duration, election_timeout_ms: u64) -> Duration {
+        // The value comes from another process, and a deadline must not overflow.
+        let timeout_ms =
+            election_timeout_ms.clamp(DEFAULT_ELECTION_TIMEOUT_MS, JAVA_INT_MAX as u64);
+        wait * timeout_ms as u32 / DEFAULT_ELECTION_TIMEOUT_MS as u32
+    }
+
     /// Lists all options in a stable order: top-level, then Raft, then runtime.
     pub fn rows(&self) -> Vec<OptionRow> {
         let mut rows = Vec::new();
@@ -210,6 +220,7 @@ impl NodeOptions {
     }
 }
 
+const DEFAULT_ELECTION_TIMEOUT_MS: u64 = 1000;
 const MIN_HEARTBEAT_MS: u64 = 10;
 const MIN_DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// A huge `evaluation_timeout_ms` means that commands have no limit. Calls must still fail soon

@@ -89,6 +89,7 @@ impl Node {
         let applied = node.view.applied();
         node.with_state(|state| state.add_to_report(now, applied, &mut report));
         report.leader_age_ms = in_millis(now.since(node.view.leader_since()));
+        report.election_timeout_ms = in_millis(node.election_timeout());
         node.add_state_mismatch(&mut report);
         report.activity = node.activity();
         report.transfers = node.storage.transfers.report(now);

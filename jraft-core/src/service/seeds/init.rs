@@ -38,10 +38,12 @@ pub(crate) fn init<'a>(
         let rejected = |status| Error::Rejected(rejection::from_code(status));
         let survey = init.wait_for_seeds().await.map_err(rejected)?;
         let members = first_members(&survey).map_err(rejected)?;
+        let timeout = survey.nodes.values().map(|node| node.scale_wait(TIMEOUT)).max();
+        let timeout = timeout.unwrap_or(TIMEOUT);
         match init.request_bootstrap(&survey, &members).await {
             // Without that node, there is no bootstrap.
             Err(error) if REFUSALS.contains(&error.error()) => Err(rejected(error)),
-            _ => init.wait_for_leader(members).await.map_err(Error::Unknown),
+            _ => init.wait_for_leader(members, timeout).await.map_err(Error::Unknown),
         }
     })
 }
@@ -132,8 +134,12 @@ impl Init<'_> {
 
     /// Waits until a leader has committed an entry. Repeats the request meanwhile, because a member
     /// forgets it when it restarts.
-    async fn wait_for_leader(&self, members: Configuration) -> Result<Configuration, Status> {
-        let deadline = self.env.clock.now() + TIMEOUT;
+    async fn wait_for_leader(
+        &self,
+        members: Configuration,
+        timeout: Duration,
+    ) -> Result<Configuration, Status> {
+        let deadline = self.env.clock.now() + timeout;
         let has_committed =
             |node: &NodeReport| node.status.is_leader() && node.status.committed > LogIndex::ZERO;
         loop {

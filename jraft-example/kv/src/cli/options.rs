@@ -60,9 +60,10 @@ pub(super) struct ServeArgs {
     /// Maximum number of client connections
     #[arg(long, value_name = "N", default_value_t = 4096, help_heading = "Limits", value_parser = value_parser!(u32).range(1..))]
     max_clients: u32,
-    /// How long a command is retried while its shard has no quorum
-    #[arg(long, value_name = "MS", default_value_t = 10_000, help_heading = "Limits", value_parser = value_parser!(u32).range(100..))]
-    timeout_ms: u32,
+    /// How long a command is retried while its shard has no quorum [default: 10000, or ten
+    /// election timeouts if that is longer]
+    #[arg(long, value_name = "MS", help_heading = "Limits", value_parser = value_parser!(u32).range(100..))]
+    timeout_ms: Option<u32>,
     /// Exit when stdin closes, so that this process does not outlive its parent
     #[arg(long, hide = true)]
     pub(super) exit_on_eof: bool,
@@ -116,7 +117,7 @@ impl ServeArgs {
             password,
             max_clients: max_clients as usize,
             memory_bytes: (self.client_memory_mib as usize) << 20,
-            timeout: Duration::from_millis(self.timeout_ms.into()),
+            timeout: self.timeout_ms.map(|timeout_ms| Duration::from_millis(timeout_ms.into())),
             tls: tls_files.map(|(cert, key)| frontend::Tls::open(cert, key)).transpose()?,
         })
     }

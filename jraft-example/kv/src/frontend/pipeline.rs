@@ -193,10 +193,13 @@ impl<'a> Pipeline<'a> {
         let Some(first) = self.commands.front_mut() else { return Poll::Pending };
         let received = first.received;
         let elapsed = received.at.elapsed();
+        let is_overdue = |router: &Router| elapsed >= 2 * router.cluster.timeout();
         let reply = match first.state.poll(context) {
             Poll::Ready(reply) => reply,
-            Poll::Pending if elapsed < 2 * self.server.config.timeout => return Poll::Pending,
-            Poll::Pending => first.state.timeout_error(),
+            Poll::Pending if self.server.router().is_some_and(is_overdue) => {
+                first.state.timeout_error()
+            }
+            Poll::Pending => return Poll::Pending,
         };
 
         if let State::Queued(kind, ..) = first.state {

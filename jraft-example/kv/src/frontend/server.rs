@@ -29,8 +29,9 @@ pub struct Config {
     pub max_clients: usize,
     /// The memory for the requests and replies of all connections, in bytes.
     pub memory_bytes: usize,
-    /// How long a command may be queued, and how long it is then retried.
-    pub timeout: Duration,
+    /// How long a command may be queued, and how long it is then retried. `None` stands for the
+    /// default of the cluster's client.
+    pub timeout: Option<Duration>,
     /// If present, clients must use TLS.
     pub tls: Option<Tls>,
 }
@@ -63,7 +64,8 @@ impl Server {
 
     /// Starts to execute commands.
     pub fn open(self: &Arc<Self>, cluster: &Cluster<ShardApi>) {
-        self.router.get_or_init(|| Router::start(cluster, self.config.timeout));
+        let timeout = self.config.timeout.unwrap_or_else(|| cluster.client().timeout());
+        self.router.get_or_init(|| Router::start(cluster, timeout));
         self.metrics.register(cluster.runtime());
 
         let server = Arc::clone(self);

@@ -37,19 +37,17 @@ impl Router {
     /// Spawns the workers. A batch fails if its shard does not respond within `timeout`.
     pub fn start(cluster: &Cluster<ShardApi>, timeout: Duration) -> Self {
         let runtime = cluster.runtime();
-        let for_commands = cluster.with_timeout(timeout);
-        // The queries of one client are answered in order, and a script must not delay reads.
-        let for_scripts = cluster.with_timeout(timeout);
-        let first_placement = for_commands.topology().placement;
+        let client = cluster.with_timeout(timeout);
+        let first_placement = client.topology().placement;
         let mut shards = Vec::new();
         for number in 0..first_placement.shards.len() {
             shards.push(Queues {
-                writes: Queue::start(Writes::new(for_commands.shard(number)), timeout, runtime),
-                reads: Queue::start(Reads(for_commands.shard(number)), timeout, runtime),
-                programs: Queue::start(Programs::new(for_scripts.shard(number)), timeout, runtime),
+                writes: Queue::start(Writes::new(client.shard(number)), timeout, runtime),
+                reads: Queue::start(Reads(client.shard(number)), timeout, runtime),
+                programs: Queue::start(Programs::new(client.shard(number)), timeout, runtime),
             });
         }
-        Self { cluster: for_commands, first_placement, shards }
+        Self { cluster: client, first_placement, shards }
     }
 
     /// Returns the number of the shard that stores a hash slot.
