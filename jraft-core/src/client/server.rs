@@ -42,9 +42,9 @@ use crate::state_machine::GroupTime;
 const MAX_INLINE_BYTES: usize = 128 << 10;
 /// The encoded size of the queries that may be in memory in decoded form, which can be much larger.
 const MAX_DECODED_QUERY_BYTES: usize = 1 << 20;
-/// Requests with more bytes of queries share a separate limit of that size. One such query could
+/// Requests that have a larger query share a separate limit of that size. One such query could
 /// otherwise delay all others for as long as it runs.
-const LARGE_REQUEST_BYTES: usize = MAX_DECODED_QUERY_BYTES / 16;
+const MAX_SMALL_QUERY_BYTES: usize = 4 << 10;
 
 impl<A: Application> RaftGroupService<AppHandle<A>> {
     /// Accepts the commands and queries of remote [clients](crate::client) on this node's port.
@@ -155,8 +155,8 @@ impl<H> RaftGroupService<H> {
             query,
             inline_bytes: Mutex::new(0),
             pool_permit: Semaphore::new(1),
-            small_request_bytes: Semaphore::new(MAX_DECODED_QUERY_BYTES),
-            large_request_bytes: Semaphore::new(MAX_DECODED_QUERY_BYTES),
+            small_query_bytes: Semaphore::new(MAX_DECODED_QUERY_BYTES),
+            large_query_bytes: Semaphore::new(MAX_DECODED_QUERY_BYTES),
             tickets: Tickets::default(),
         };
         let processor: Arc<dyn UserProcessor> = Arc::new(ClientProcessor(Arc::new(server)));
@@ -184,8 +184,8 @@ struct Server<P: Api, F> {
     /// Lets the worker pool decode one request at a time.
     pool_permit: Semaphore,
     /// A permit for each encoded byte of the pending queries.
-    small_request_bytes: Semaphore,
-    large_request_bytes: Semaphore,
+    small_query_bytes: Semaphore,
+    large_query_bytes: Semaphore,
     tickets: Tickets,
 }
 
@@ -271,7 +271,7 @@ where
         }
         self.check_history_id(header.history_id)?;
 
-        let query_permits = self.reserve_query_bytes(query_bytes(calls)).await;
+        let query_permits = self.reserve_query_bytes(calls).await;
         let cost = request.body.len() + CALL_OVERHEAD * calls.len();
         let started = if cost <= threshold("inline_call_bytes", MAX_INLINE_BYTES) {
             self.limit_inline_work(cost).await;
@@ -283,11 +283,15 @@ where
         Ok(self.complete_commands(started, retry_until, query_permits).await)
     }
 
-    async fn reserve_query_bytes(&self, bytes: usize) -> SemaphorePermit<'_> {
-        let is_large = bytes > LARGE_REQUEST_BYTES;
-        let available =
-            if is_large { &self.large_request_bytes } else { &self.small_request_bytes };
-        let permits = available.acquire_many(bytes.min(MAX_DECODED_QUERY_BYTES) as u32).await;
+    async fn reserve_query_bytes(&self, calls: &[Call<'_>]) -> SemaphorePermit<'_> {
+        let is_large = |call: &Call<'_>| matches!(call, Call::Query(query) if query.len() > MAX_SMALL_QUERY_BYTES);
+        let available = if calls.iter().any(is_large) {
+            &self.large_query_bytes
+        } else {
+            &self.small_query_bytes
+        };
+        let bytes = query_bytes(calls).min(MAX_DECODED_QUERY_BYTES);
+        let permits = available.acquire_many(bytes as u32).await;
         permits.expect("the semaphore is never closed")
     }
 

@@ -178,8 +178,14 @@ fn slow_query_with_large_request_delays_no_other() {
     in_virtual_time(async {
         let (_group, client) = start().await;
         let large = Query { duration_ms: 1000, padding: "x".repeat(1_048_500), answer_len: 0 };
-        let (_, small) = tokio::join!(time(&client, large), slowest_small_query(&client, 1000));
-        assert!(small <= 5, "{small} ms");
+        // These make up one request of 100 kB.
+        let padded = || Query { padding: "x".repeat(1000), ..Query::default() };
+        let small = async {
+            sleep_ms(10).await;
+            join_all((0..100).map(|_| time(&client, padded()))).await
+        };
+        let (_, times) = tokio::join!(time(&client, large), small);
+        assert!(times.iter().all(|time| *time <= 5), "{times:?}");
     });
 }
 

@@ -14,7 +14,8 @@ use crate::states::State;
 use crate::table::Row;
 
 const FACTOR: u64 = 10;
-const RECORDS_PER_WATCH: u64 = 50;
+/// Watches pause after each 5 ms of checks. Fewer would need no pause with the small state.
+const RECORDS_PER_WATCH: u64 = 5;
 const OPERATIONS: [&str; 8] =
     ["status", "watches", "snapshot", "hash-check", "backup", "restart", "repair", "memory"];
 
