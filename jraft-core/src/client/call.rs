@@ -1,11 +1,14 @@
 //! A call of a client, from when it is made until its caller has a result.
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{Endpoint, LogIndex, RaftError, Status};
+use jraft_spi::{LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::protocol::{Call, MAX_CALLS, too_large_message};
+use super::protocol::{Call, MAX_CALLS, MAX_QUERY_BATCH_BYTES, too_large_message};
 use crate::command::{CommandResult, RequestId, RequestKey, SessionCall};
+
+/// The payload of one request. A larger call is sent on its own.
+pub(super) const MAX_REQUEST_BYTES: usize = 256 << 10;
 
 /// What a caller asks for.
 #[derive(Clone, Copy)]
@@ -36,6 +39,14 @@ impl Category {
             Self::Commands => MAX_CALLS,
             // To a member of 00c3e06d, the header's `Parts` are one more call.
             Self::Queries => MAX_CALLS - 1,
+        }
+    }
+
+    /// Returns the maximum payload of a request that has several calls.
+    pub(super) const fn max_bytes(self) -> usize {
+        match self {
+            Self::Commands => MAX_REQUEST_BYTES,
+            Self::Queries => MAX_QUERY_BATCH_BYTES,
         }
     }
 }
@@ -106,10 +117,10 @@ impl PendingCall {
         self.category() == Category::Commands
     }
 
-    /// Fails a call that is in flight to `member` at its deadline. The request continues for the
-    /// other calls of its batch.
-    pub(super) fn time_out_in_flight(&mut self, member: &Endpoint) {
-        let status = Status::new(RaftError::ETIMEDOUT, format!("{member} did not respond in time"));
+    /// Fails a call that is in flight at its deadline. The request continues for the other calls of
+    /// its batch.
+    pub(super) fn time_out_in_flight(&mut self, reason: String) {
+        let status = Status::new(RaftError::ETIMEDOUT, reason);
         let result = match self.evicted_at {
             Some(index) => CommandResult::ReplyEvicted(index),
             None if self.is_command() => CommandResult::Unknown(status),

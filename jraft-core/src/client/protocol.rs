@@ -12,7 +12,7 @@
 //!           leader string, members string, halt reason string (empty if none),
 //!           then for each call: result string,
 //!           then a string with 00, the member's request timeout u32 (ms),
-//!           and a ticket (16 bytes, zero if none)
+//!           a ticket (16 bytes, zero if none), and the announced size of the next part u32
 //! ```
 //!
 //! The last string is optional: 00c3e06d neither sends nor reads it.
@@ -26,7 +26,9 @@
 //! ```
 //!
 //! A part with a ticket has an empty string for each result that is pending. A request with that
-//! ticket and no other calls fetches the next part, which lists only those calls.
+//! ticket and no other calls fetches the next part, which lists only those calls. A part exceeds
+//! [`MAX_PART_BYTES`] only by the size that the previous one has announced, so that the client can
+//! allow for its transfer.
 //!
 //! [`wire`](crate::command::wire) describes the fields. Queries and commands are MessagePack. A
 //! result is a [`CommandResult`], whose reply is the answer in the case of a query. A request
@@ -48,6 +50,12 @@ use crate::command::{CommandResult, RequestId, RequestKey, SessionCall};
 pub(super) const MAX_CALLS: usize = 1024;
 /// An upper bound on the bytes that a request adds to a call.
 pub(super) const CALL_OVERHEAD: usize = 40;
+/// The size of the queries that a client puts into one request. A larger query is sent on its own.
+pub(super) const MAX_QUERY_BATCH_BYTES: usize = 64 << 10;
+/// The size of the answers in a part, without an announced one.
+pub(super) const MAX_PART_BYTES: usize = 1 << 20;
+/// The throughput of the slowest link that is expected to work: 8 Mbit/s.
+const MIN_BYTES_PER_MS: u64 = 1000;
 /// An upper bound on the encoded size of a failed result.
 pub(super) const MAX_ERROR_BYTES: usize = 1024;
 /// A member must serve every version since the first, and respond in that of the request. A client
@@ -73,6 +81,11 @@ pub(super) type Ticket = RequestId;
 /// Returns the name of the RPC for `group`.
 pub(super) fn request_name(group: &GroupId) -> String {
     format!("jraft.Client/{group}")
+}
+
+/// Returns how long a part of this size may take to arrive.
+pub(super) const fn max_transfer_time(bytes: usize) -> Duration {
+    Duration::from_millis(bytes as u64 / MIN_BYTES_PER_MS)
 }
 
 pub(super) fn too_large_message(len: usize, limit: usize) -> String {
@@ -240,10 +253,12 @@ pub(super) struct Response {
     pub(super) results: Vec<Option<CommandResult>>,
     /// Fetches the pending results, if there are any.
     pub(super) ticket: Option<Ticket>,
+    /// The size of an answer that is ready for the next part.
+    pub(super) announced_bytes: usize,
 }
 
 pub(super) fn encode_response(response: &Response) -> Vec<u8> {
-    let Response { info, results, ticket } = response;
+    let Response { info, results, ticket, announced_bytes } = response;
     let mut bytes = Vec::with_capacity(128 + 24 * results.len());
     bytes.put_u8(FORMAT.newest());
     bytes.put_u64(info.history_id.map_or(0, NonZeroU64::get));
@@ -267,6 +282,7 @@ pub(super) fn encode_response(response: &Response) -> Vec<u8> {
     encoded.put_slice(TRAILER_PREFIX);
     encoded.put_u32(info.request_timeout_ms);
     encoded.put_u128(ticket.map_or(0, u128::from));
+    encoded.put_u32(*announced_bytes as u32);
     put_bytes(&mut bytes, &encoded);
     bytes
 }
@@ -298,16 +314,18 @@ pub(super) fn decode_response(
         results.push(encoded.as_ref().map(CommandResult::decode).transpose()?);
     }
     let mut ticket = None;
+    let mut announced_bytes = 0;
     if !bytes.is_empty()
         && let Some(mut trailer) = get_bytes(&mut bytes)?.strip_prefix(TRAILER_PREFIX)
     {
         info.request_timeout_ms = trailer.try_get_u32()?;
         ticket = get_ticket(&mut trailer)?;
+        announced_bytes = trailer.try_get_u32()? as usize;
     }
     if results.contains(&None) != ticket.is_some() || (ticket.is_some() && !has_parts) {
         return Err(MalformedMessage::Ticket);
     }
-    Ok(Response { info, results, ticket })
+    Ok(Response { info, results, ticket, announced_bytes })
 }
 
 /// Reads a string from `rest`, which is a suffix of `body`. An empty string stands for `None`.
@@ -369,7 +387,7 @@ mod tests {
         assert!(crate::app::codec::decode::<()>(&query).is_err());
     }
 
-    const TRAILER_BYTES: usize = 25;
+    const TRAILER_BYTES: usize = 29;
 
     fn info() -> GroupInfo {
         GroupInfo {
@@ -395,7 +413,8 @@ mod tests {
 
     #[test]
     fn responses_round_trip() {
-        let response = Response { info: info(), results: results(), ticket: None };
+        let response =
+            Response { info: info(), results: results(), ticket: None, announced_bytes: 0 };
         let bytes = Bytes::from(encode_response(&response));
         let decode_prefix =
             |len| decode_response(&bytes.slice(..len), 2, /* has_parts */ false);
@@ -410,7 +429,8 @@ mod tests {
 
     #[test]
     fn ignores_rejection_of_parts_by_older_member() {
-        let response = Response { info: info(), results: results(), ticket: None };
+        let response =
+            Response { info: info(), results: results(), ticket: None, announced_bytes: 0 };
         let mut bytes = encode_response(&response);
         bytes.truncate(bytes.len() - TRAILER_BYTES);
         let decoded = decode_response(&bytes.into(), 1, /* has_parts */ true).unwrap();
@@ -420,7 +440,8 @@ mod tests {
     #[test]
     fn pending_results_need_ticket_that_client_has_asked_for() {
         let round_trip = |result, ticket, has_parts| {
-            let response = Response { info: info(), results: vec![result], ticket };
+            let response =
+                Response { info: info(), results: vec![result], ticket, announced_bytes: 7 };
             let bytes = encode_response(&response);
             decode_response(&bytes.into(), 1, has_parts).is_ok_and(|decoded| decoded == response)
         };

@@ -12,13 +12,13 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use jraft_spi::env::Env;
 
-use super::protocol::RequestHeader;
+use super::protocol::{MAX_PART_BYTES, RequestHeader};
 use super::results::{Results, response_limit_reached};
 use crate::command::CommandResult;
 
-/// The number of queries of one request that run at a time, until an answer shows that
-/// [`MAX_RUNNING`] of them fit into a response.
-const MIN_RUNNING: usize = 32;
+/// The number of queries of one request that run at first. After an answer, it is the number of
+/// answers that would fit into a response, which limits the memory for large ones.
+const FIRST_RUNNING: usize = 8;
 const MAX_RUNNING: usize = 256;
 /// The time after which no further query starts, for a client that accepts no parts.
 const MAX_SEQUENTIAL_TIME: Duration = Duration::from_millis(100);
@@ -35,11 +35,27 @@ pub(super) struct Queries<W, F> {
     unsent: Option<Answer>,
     /// The size of the largest answer so far, if there was one.
     largest_answer: Option<usize>,
+    /// The size of `unsent` at the end of the last part.
+    announced_bytes: usize,
+    /// The number of waits without an answer. Each lets one more query run beside the slow ones.
+    stalls: usize,
 }
 
 impl<W: Iterator<Item = F>, F: Future<Output = Answer>> Queries<W, F> {
     pub(super) fn new(waiting: W) -> Self {
-        Self { waiting, running: FuturesUnordered::new(), unsent: None, largest_answer: None }
+        Self {
+            waiting,
+            running: FuturesUnordered::new(),
+            unsent: None,
+            largest_answer: None,
+            announced_bytes: 0,
+            stalls: 0,
+        }
+    }
+
+    /// Returns the size of the answer that did not fit into the last part, or 0.
+    pub(super) const fn announced_bytes(&self) -> usize {
+        self.announced_bytes
     }
 
     /// Adds answers to `results`, until the next response is due.
@@ -56,6 +72,7 @@ impl<W: Iterator<Item = F>, F: Future<Output = Answer>> Queries<W, F> {
         let collection_time = Duration::from_millis(parts.collection_ms.into());
         let respond_at = env.clock.now() + collection_time;
         let mut time_limit = pin!(async { env.clock.sleep_until(respond_at).await });
+        let max_bytes = MAX_PART_BYTES + std::mem::take(&mut self.announced_bytes);
         loop {
             let next = tokio::select! {
                 biased;
@@ -63,7 +80,8 @@ impl<W: Iterator<Item = F>, F: Future<Output = Answer>> Queries<W, F> {
                 () = &mut time_limit => None,
             };
             let Some((position, result)) = next else { return };
-            if !results.try_add(position, &result) {
+            if !results.try_add(position, &result, max_bytes) {
+                self.announced_bytes = answer_len(&result).unwrap_or_default();
                 self.unsent = Some((position, result));
                 return;
             }
@@ -74,24 +92,32 @@ impl<W: Iterator<Item = F>, F: Future<Output = Answer>> Queries<W, F> {
         }
     }
 
-    /// Waits until the next part has an answer. `limit` is the size that a response may have.
-    pub(super) async fn wait_for_answer(&mut self, limit: usize) {
-        self.unsent = self.next_answer(limit).await;
+    /// Waits until the next part has an answer, for at most `timeout`.
+    pub(super) async fn wait_for_answer(
+        &mut self,
+        results: &Results,
+        timeout: Duration,
+        env: &Env,
+    ) {
+        match env.timeout(timeout, self.next_answer(results.limit())).await {
+            Some(answer) => self.unsent = answer,
+            None => self.stalls += 1,
+        }
     }
 
-    /// Returns the next answer, or `None` after the last. Cancel safe.
+    /// Returns the next answer, or `None` after the last. `limit` is the size that a response may
+    /// have. Cancel safe.
     async fn next_answer(&mut self, limit: usize) -> Option<Answer> {
         if self.unsent.is_some() {
             return self.unsent.take();
         }
-        let fitting = self.largest_answer.map_or(0, |len| limit / len.max(1));
-        let room = fitting.clamp(MIN_RUNNING, MAX_RUNNING).saturating_sub(self.running.len());
+        let fitting = self.largest_answer.map_or(FIRST_RUNNING, |len| limit / len.max(1));
+        let room =
+            (fitting.max(1) + self.stalls).min(MAX_RUNNING).saturating_sub(self.running.len());
         self.running.extend(self.waiting.by_ref().take(room));
 
         let (position, result) = self.running.next().await?;
-        if let CommandResult::Committed(_, answer) = &result {
-            self.largest_answer = self.largest_answer.max(Some(answer.len()));
-        }
+        self.largest_answer = self.largest_answer.max(answer_len(&result));
         Some((position, result))
     }
 
@@ -100,9 +126,17 @@ impl<W: Iterator<Item = F>, F: Future<Output = Answer>> Queries<W, F> {
         let respond_at = env.clock.now() + MAX_SEQUENTIAL_TIME;
         for query in &mut self.waiting {
             let (position, result) = query.await;
-            if !results.try_add(position, &result) || env.clock.now() >= respond_at {
+            if !results.try_add(position, &result, results.limit()) || env.clock.now() >= respond_at
+            {
                 return;
             }
         }
+    }
+}
+
+const fn answer_len(result: &CommandResult) -> Option<usize> {
+    match result {
+        CommandResult::Committed(_, answer) => Some(answer.len()),
+        _ => None,
     }
 }

@@ -49,14 +49,22 @@ impl Results {
         self.limit
     }
 
-    /// Adds the answer of a query. Returns `false` if the next response has no room for it.
-    pub(super) fn try_add(&mut self, position: usize, result: &CommandResult) -> bool {
+    /// Adds the answer of a query. Returns `false` if the next response has no room for it, or
+    /// would exceed `max_bytes`.
+    pub(super) fn try_add(
+        &mut self,
+        position: usize,
+        result: &CommandResult,
+        max_bytes: usize,
+    ) -> bool {
         assert!(self.is_pending(position), "a query must have only one result");
         let result = match result {
             CommandResult::Committed(_, answer) if answer.len() > self.limit => {
                 CommandResult::Rejected(answer_too_large(answer.len(), self.limit))
             }
-            CommandResult::Committed(_, answer) if !self.try_reserve(answer.len()) => return false,
+            CommandResult::Committed(_, answer) if !self.try_reserve(answer.len(), max_bytes) => {
+                return false;
+            }
             _ => result.clone(),
         };
         self.slots[position] = Slot::Ready(result);
@@ -96,15 +104,15 @@ impl Results {
     fn fit_reply(&mut self, index: LogIndex, reply: Bytes) -> CommandResult {
         if reply.len() > self.limit {
             CommandResult::ReplyEvicted(index)
-        } else if self.try_reserve(reply.len()) {
+        } else if self.try_reserve(reply.len(), self.limit) {
             CommandResult::Committed(index, reply)
         } else {
             CommandResult::Unknown(response_limit_reached())
         }
     }
 
-    const fn try_reserve(&mut self, len: usize) -> bool {
-        let has_room = self.used + len <= self.limit;
+    fn try_reserve(&mut self, len: usize, max_bytes: usize) -> bool {
+        let has_room = self.used + len <= self.limit.min(max_bytes);
         if has_room {
             self.used += len;
         }

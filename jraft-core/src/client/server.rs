@@ -21,7 +21,9 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 
 use super::api::{Api, Request};
-use super::protocol::{self, CALL_OVERHEAD, Call, GroupInfo, RequestHeader, Response};
+use super::protocol::{
+    self, CALL_OVERHEAD, Call, GroupInfo, MAX_QUERY_BATCH_BYTES, RequestHeader, Response,
+};
 use super::queries::{Answer, Queries};
 use super::results::Results;
 use super::tickets::Tickets;
@@ -41,10 +43,9 @@ use crate::state_machine::GroupTime;
 /// decoded in the worker pool.
 const MAX_INLINE_BYTES: usize = 128 << 10;
 /// The encoded size of the queries that may be in memory in decoded form, which can be much larger.
+/// Requests above [`MAX_QUERY_BATCH_BYTES`] share a separate limit of this size, because one of
+/// them could otherwise delay all others for as long as it runs.
 const MAX_DECODED_QUERY_BYTES: usize = 1 << 20;
-/// Requests that have a larger query share a separate limit of that size. One such query could
-/// otherwise delay all others for as long as it runs.
-const MAX_SMALL_QUERY_BYTES: usize = 4 << 10;
 
 impl<A: Application> RaftGroupService<AppHandle<A>> {
     /// Accepts the commands and queries of remote [clients](crate::client) on this node's port.
@@ -284,14 +285,10 @@ where
     }
 
     async fn reserve_query_bytes(&self, calls: &[Call<'_>]) -> SemaphorePermit<'_> {
-        let is_large = |call: &Call<'_>| matches!(call, Call::Query(query) if query.len() > MAX_SMALL_QUERY_BYTES);
-        let available = if calls.iter().any(is_large) {
-            &self.large_query_bytes
-        } else {
-            &self.small_query_bytes
-        };
-        let bytes = query_bytes(calls).min(MAX_DECODED_QUERY_BYTES);
-        let permits = available.acquire_many(bytes as u32).await;
+        let bytes = query_bytes(calls);
+        let is_large = bytes > MAX_QUERY_BATCH_BYTES;
+        let available = if is_large { &self.large_query_bytes } else { &self.small_query_bytes };
+        let permits = available.acquire_many(bytes.min(MAX_DECODED_QUERY_BYTES) as u32).await;
         permits.expect("the semaphore is never closed")
     }
 
@@ -431,10 +428,16 @@ where
             }
             let part = results.take_response();
             let ticket = part.contains(&None).then(|| self.ids.next(GroupTime(0)));
-            let next_request = ticket.map(|ticket| self.tickets.issue(ticket, env));
-            let response = Response { info: self.group_info(arrived_at), results: part, ticket };
-            let body = protocol::encode_response(&response);
-            drop(response);
+            let info = self.group_info(arrived_at);
+            let announced_bytes = queries.announced_bytes();
+            let body = protocol::encode_response(&Response {
+                info,
+                results: part,
+                ticket,
+                announced_bytes,
+            });
+            let transfer_time = protocol::max_transfer_time(body.len());
+            let next_request = ticket.map(|ticket| self.tickets.issue(ticket, transfer_time, env));
             replier.send(Ok(UserMessage::new(&*self.name, body)));
 
             let Some(next_request) = next_request else { return };
@@ -444,7 +447,7 @@ where
             // A part without answers shows the client that this member is still there.
             tokio::select! {
                 biased;
-                _ = env.timeout(header.max_wait(), queries.wait_for_answer(results.limit())) => {}
+                () = queries.wait_for_answer(&results, header.max_wait(), env) => {}
                 () = replier.abandoned() => return,
             }
         }

@@ -20,13 +20,18 @@ const TICKET_LIFETIME: Duration = Duration::from_secs(2);
 pub(super) struct Tickets(Mutex<BTreeMap<Ticket, oneshot::Sender<Replier>>>);
 
 impl Tickets {
-    /// Makes `ticket` valid. Returns a future of the request that redeems it, or of `None` if it
-    /// expires.
-    pub(super) fn issue(&self, ticket: Ticket, env: &Env) -> impl Future<Output = Option<Replier>> {
+    /// Makes `ticket` valid, for a part that may take `transfer_time` to arrive. Returns a future
+    /// of the request that redeems it, or of `None` if it expires.
+    pub(super) fn issue(
+        &self,
+        ticket: Ticket,
+        transfer_time: Duration,
+        env: &Env,
+    ) -> impl Future<Output = Option<Replier>> {
         let (sender, receiver) = oneshot::channel();
         self.0.lock().insert(ticket, sender);
         async move {
-            let redeemed = env.timeout(TICKET_LIFETIME, receiver).await;
+            let redeemed = env.timeout(transfer_time + TICKET_LIFETIME, receiver).await;
             self.0.lock().remove(&ticket);
             redeemed?.ok()
         }

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use jraft_core::client::{Api, Client, GroupClient};
 use jraft_core::internal::ClientExt;
 use jraft_core::option::RuntimeOptions;
-use jraft_core::{AppHandle, RaftError, RaftGroupBuilder};
+use jraft_core::{AppHandle, RaftError, RaftGroupBuilder, Status};
 use jraft_spi::rpc::{RaftClientService, UserMessage};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -178,11 +178,10 @@ fn slow_query_with_large_request_delays_no_other() {
     in_virtual_time(async {
         let (_group, client) = start().await;
         let large = Query { duration_ms: 1000, padding: "x".repeat(1_048_500), answer_len: 0 };
-        // These make up one request of 100 kB.
-        let padded = || Query { padding: "x".repeat(1000), ..Query::default() };
+        let padded = || Query { padding: "x".repeat(5000), ..Query::default() };
         let small = async {
             sleep_ms(10).await;
-            join_all((0..100).map(|_| time(&client, padded()))).await
+            join_all((0..30).map(|_| time(&client, padded()))).await
         };
         let (_, times) = tokio::join!(time(&client, large), small);
         assert!(times.iter().all(|time| *time <= 5), "{times:?}");
@@ -196,6 +195,49 @@ fn answers_that_need_several_responses_are_computed_once() {
         let query = || Query { duration_ms: 1, answer_len: 300_000, ..Query::default() };
         join_all((0..50).map(|_| time(&client, query()))).await;
         assert_eq!(take_starts(&group), [50, 0, 0]);
+    });
+}
+
+#[test]
+fn few_queries_with_large_answers_run_at_a_time() {
+    in_virtual_time(async {
+        let (group, client) = start().await;
+        let running = || Arc::strong_count(&group.machine(0).running) - 1;
+        let query = || Query { duration_ms: 50, answer_len: 1_000_000, ..Query::default() };
+        let samples = async {
+            sleep_ms(25).await;
+            let first = running();
+            sleep_ms(200).await;
+            [first, running()]
+        };
+        let (_, samples) = tokio::join!(join_all((0..20).map(|_| time(&client, query()))), samples);
+        assert_eq!(samples, [8, 2]);
+    });
+}
+
+#[test]
+fn small_query_behind_many_slow_ones_of_its_request_does_not_wait_for_them() {
+    in_virtual_time(async {
+        let (_group, client) = start().await;
+        let durations = std::iter::repeat_n(5000, 10).chain([0]);
+        let times = join_all(durations.map(|duration_ms| time_query(&client, duration_ms))).await;
+        assert!(times[10] < 400, "{times:?}");
+    });
+}
+
+#[test]
+fn large_answer_that_takes_long_to_arrive_is_computed_once() {
+    const LEN: usize = 2_000_000;
+    in_virtual_time(async {
+        let (group, client) = start().await;
+        // Each of the two answers has a part of its own, which takes longer than a ticket lasts.
+        let delay = Fault::DelayResponseMs(3000);
+        group.transport.set_faults(move |sent| {
+            if asks_for_next_part(sent) { delay.clone() } else { Fault::None }
+        });
+        let query = || Query { answer_len: LEN, ..Query::default() };
+        tokio::join!(time(&client, query()), time(&client, query()));
+        assert_eq!(take_starts(&group), [2, 0, 0]);
     });
 }
 
@@ -265,7 +307,9 @@ fn client_leaves_member_that_answers_no_query() {
             slowest_small_query(&client, 5000).await
         };
         let (stuck, small) = tokio::join!(client.query(Query::default()), later);
-        assert!(stuck.is_err_and(|error| error.status().is(RaftError::ETIMEDOUT)));
+        let status = Status::from(stuck.unwrap_err());
+        assert!(status.is(RaftError::ETIMEDOUT), "{status}");
+        assert!(status.message().contains("did not complete the query"), "{status}");
         assert!(small <= 5, "{small} ms");
     });
 }

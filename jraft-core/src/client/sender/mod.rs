@@ -23,7 +23,7 @@ use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
 use jraft_spi::{Endpoint, GroupId, RaftError, Status};
 use tokio::sync::mpsc;
 
-use super::call::{Category, Kind, PendingCall};
+use super::call::{Category, Kind, MAX_REQUEST_BYTES, PendingCall};
 use super::load::{CommandCount, LoadMeter};
 use super::local::LocalMembers;
 use super::protocol::{
@@ -37,8 +37,6 @@ use crate::command::{Backoff, CommandResult, RequestId, WakeTimer};
 /// The number of requests per category that are sent without a pause. Calls that are made meanwhile
 /// form the next batch.
 const REQUESTS_PER_BURST: usize = 4;
-/// The payload of one request. A larger call is sent on its own.
-const MAX_REQUEST_BYTES: usize = 256 << 10;
 /// The maximum distance between the first pending and the latest sequence number. The group stores
 /// a result for each number in between.
 const MAX_SEQUENCE_SPAN: u64 = 8192;
@@ -85,9 +83,13 @@ impl Attempt {
 
     /// Fails the calls whose deadline has passed. The request continues for the others.
     fn time_out_calls(&mut self, now: MonoTime) {
+        let problem = match self.calls_sent_at {
+            Some(_) => "did not complete the query within the timeout (`Client::timeout`)",
+            None => "did not respond in time",
+        };
         for call in self.calls.iter_mut().take_while(|call| call.deadline <= now) {
             if call.is_awaited() {
-                call.time_out_in_flight(&self.to);
+                call.time_out_in_flight(format!("{} {problem}", self.to));
             }
         }
     }
@@ -497,7 +499,7 @@ impl Sender {
                 continue;
             }
             bytes += CALL_OVERHEAD + call.body.len();
-            if bytes > MAX_REQUEST_BYTES.min(max_bytes) && !calls.is_empty() {
+            if bytes > category.max_bytes().min(max_bytes) && !calls.is_empty() {
                 break;
             }
             if matches!(call.kind, Kind::NewCommand) {
@@ -550,7 +552,7 @@ impl Sender {
             first_sequence,
             calls_sent_at: None,
         };
-        self.start_attempt(attempt, body);
+        self.start_attempt(attempt, body, Duration::ZERO);
     }
 
     /// Asks `to` for the results of `calls`, which it has been running since `calls_sent_at`.
@@ -558,6 +560,7 @@ impl Sender {
         &mut self,
         to: Endpoint,
         ticket: Ticket,
+        announced_bytes: usize,
         calls: Vec<PendingCall>,
         calls_sent_at: MonoTime,
     ) {
@@ -572,12 +575,14 @@ impl Sender {
             first_sequence: None,
             calls_sent_at: Some(calls_sent_at),
         };
-        self.start_attempt(attempt, body);
+        self.start_attempt(attempt, body, protocol::max_transfer_time(announced_bytes));
     }
 
-    fn start_attempt(&mut self, attempt: Attempt, body: Vec<u8>) {
+    /// Sends a request, whose response may take `transfer_time` longer than usual.
+    fn start_attempt(&mut self, attempt: Attempt, body: Vec<u8>, transfer_time: Duration) {
         let request = UserMessage::new(protocol::request_name(&self.group), body);
-        let response = self.invoke(&attempt.to, request, &attempt.calls, attempt.sent_at);
+        let timeout = self.attempt_timeout(&attempt.calls, attempt.sent_at) + transfer_time;
+        let response = self.invoke(&attempt, request, timeout);
         self.last_attempt_number += 1;
         let attempt_number = self.last_attempt_number;
         self.responses
@@ -588,13 +593,12 @@ impl Sender {
 
     fn invoke(
         &self,
-        to: &Endpoint,
+        attempt: &Attempt,
         request: UserMessage,
-        calls: &[PendingCall],
-        now: MonoTime,
+        attempt_timeout: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
-        let attempt_timeout = self.attempt_timeout(calls, now);
-        let has_commands = calls.first().is_some_and(PendingCall::is_command);
+        let to = &attempt.to;
+        let has_commands = attempt.category() == Some(Category::Commands);
         let timeout = if has_commands {
             attempt_timeout.max(self.timeout.current())
         } else {

@@ -50,7 +50,7 @@ impl Sender {
     /// Moves the calls that have no result yet from `attempt` to a request for the next part.
     /// Returns the results of the others.
     fn keep_pending_calls(&mut self, attempt: &mut Attempt, response: Response) -> Decoded {
-        let Response { info, results, ticket } = response;
+        let Response { info, results, ticket, announced_bytes } = response;
         let is_answer = |result: &CommandResult| matches!(result, CommandResult::Committed(..));
         if attempt.has_parts() && results.iter().flatten().any(is_answer) {
             self.last_answer_at = self.env.clock.now();
@@ -62,7 +62,8 @@ impl Sender {
             let calls_sent_at = attempt.calls_sent_at.unwrap_or(attempt.sent_at);
             self.leave_if_stuck(&attempt.to, calls_sent_at);
             if pending.iter().any(PendingCall::is_awaited) {
-                self.request_next_part(attempt.to.clone(), ticket, pending, calls_sent_at);
+                let member = attempt.to.clone();
+                self.request_next_part(member, ticket, announced_bytes, pending, calls_sent_at);
             }
         }
         (info, results.into_iter().flatten().collect())
