@@ -449,3 +449,35 @@ fn endless_reads_end_with_their_callers() {
     wait_until(|| Arc::strong_count(&started) == 1);
     assert_eq!(count(&service), 0);
 }
+
+/// The caller would otherwise time out, and not learn that its command had no effect.
+#[test]
+fn rejection_of_expired_command_commits_before_next_slow_command_ends() {
+    let mut cluster = Cluster::stopped("a:1");
+    let builder = cluster.builder(0).configure(|options| {
+        options.request_timeout_ms = 2000;
+        options.evaluation_timeout_ms = 60_000;
+    });
+    cluster.start_with::<Sqlite, 1, ORIGINAL>(0, builder);
+    let member = cluster.member(0);
+    wait_until(|| member.propose(put("started", 1)).is_ok());
+    let committed = || member.node().status().committed.0;
+    let [first, second] = [8, 9].map(|number| cluster.data_dir(number));
+
+    let before = committed();
+    std::thread::scope(|scope| {
+        scope.spawn(|| member.propose(Command::Block(first.clone())));
+        wait_until(|| first.exists());
+        drop(member.propose(put("expired", 1)));
+        scope.spawn(|| member.propose(Command::Block(second.clone())));
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        std::fs::remove_file(&first).unwrap();
+
+        wait_until(|| second.exists());
+        let unblock = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            wait_until(|| committed() >= before + 2);
+        }));
+        std::fs::remove_file(&second).unwrap();
+        unblock.unwrap();
+    });
+}

@@ -62,6 +62,8 @@ impl StoredHost {
             buffer: Vec::new(),
             entry_lens: Vec::with_capacity(round.payloads.len()),
             has_ended: false,
+            may_end_after_expiry: !self.has_round_ended_after_expiry,
+            has_expired_command: false,
         };
         if let Some(budget) = self.slow_writes.budget_from(round.committed.next()) {
             node.allow_call(budget);
@@ -83,6 +85,7 @@ impl StoredHost {
                 break;
             }
         }
+        self.has_round_ended_after_expiry = builder.has_ended && builder.has_expired_command;
         self.slow_writes.record(round.committed, builder.last_id.index, elapsed);
         Ok(builder.finish())
     }
@@ -112,6 +115,9 @@ struct RoundBuilder<'a> {
     buffer: Vec<u8>,
     entry_lens: Vec<usize>,
     has_ended: bool,
+    /// `false` in every other round of an overload, in which each starts with expired commands.
+    may_end_after_expiry: bool,
+    has_expired_command: bool,
 }
 
 impl RoundBuilder<'_> {
@@ -139,6 +145,13 @@ impl RoundBuilder<'_> {
 
         let verdict = match (self.admit(&envelope, fingerprint), envelope.content) {
             (Err(verdict), _) => verdict,
+            // The callers of those are about to time out, and this command may be slow.
+            (Ok(()), Content::Command(_))
+                if self.has_expired_command && self.may_end_after_expiry =>
+            {
+                self.has_ended = true;
+                return Ok(());
+            }
             (Ok(()), Content::Command(_)) => {
                 let context = self.next_context(header);
                 if let Some(limit) = self.evaluator.time_limit(command) {
@@ -184,6 +197,7 @@ impl RoundBuilder<'_> {
         if matches!(envelope.content, Content::Command(_)) && age >= self.leader.start_timeout() {
             self.leader.forwarding.app_info.status.overload.record(&self.node.env);
             self.node.record_expired_command();
+            self.has_expired_command = true;
             let message = format!(
                 "the leader is busy with earlier commands or a migration, so this command was not \
                  started within {age:?} (`request_timeout_ms`)"

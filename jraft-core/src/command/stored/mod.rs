@@ -64,6 +64,8 @@ pub(super) struct StoredHost {
     /// Generates the seeds of evaluations. `None` until the first round.
     seeds: Option<Box<dyn FnMut() -> u64 + Send>>,
     slow_writes: SlowWrites,
+    /// Whether the last round has ended early, to commit the rejections of expired commands.
+    has_round_ended_after_expiry: bool,
     /// Whether the entries are those of a backup.
     is_restoring: bool,
 }
@@ -222,6 +224,7 @@ impl StoredHost {
             failed_migration_term: None,
             seeds: None,
             slow_writes: SlowWrites::default(),
+            has_round_ended_after_expiry: false,
             is_restoring: false,
         }
     }
