@@ -14,7 +14,8 @@
 //!    their number has not fallen. The backlog of a burst or an election does not saturate it.
 //! 3. After two such samples in a row, the limit is the median throughput of the last three times
 //!    the [target latency](target_latency). An election or a stall affects only one sample, so it
-//!    neither starts nor lowers the limit. Nor does one sample of cheap commands raise it.
+//!    neither starts nor lowers the limit. Nor does one sample of cheap commands raise it. It
+//!    starts only if the pending commands are at least half as many.
 //! 4. The limit remains for as long as the callers reach it. A sample then lasts a whole target
 //!    latency, because the members' commands take turns in the log.
 //! 5. The limit ends with the standing queue, as in CoDel: when a command completes without a long
@@ -189,7 +190,9 @@ impl LoadLimit {
         }
 
         let is_saturated = (sample.completed..=pending).contains(&sample.pending_at_start);
-        if is_saturated && self.was_last_sample_saturated {
+        // A few callers that each await their slow command keep the group busy too.
+        let is_queue_long = 2 * pending >= self.limit(self.queue_time);
+        if is_saturated && self.was_last_sample_saturated && is_queue_long {
             self.limited_until = now + LIMIT_LIFETIME;
         }
         self.was_last_sample_saturated = is_saturated;
@@ -299,7 +302,7 @@ mod tests {
         assert_eq!(driver.max_pending(), Some(500));
         driver.complete(5000, 2, 499);
         assert_eq!(driver.max_pending(), Some(500));
-        driver.complete(500, 2, 100);
+        driver.complete(500, 2, 300);
         assert_eq!(driver.max_pending(), Some(500));
         driver.complete(1, 2, 3);
         assert_eq!(driver.max_pending(), None);
@@ -312,6 +315,13 @@ mod tests {
         assert!(driver.limit.is_exceeded(MIN_LIMIT, None, driver.now()));
         driver.complete(1, 1, MIN_LIMIT - 1);
         assert!(!driver.limit.is_exceeded(1000, None, driver.now()));
+    }
+
+    #[test]
+    fn few_callers_of_slow_commands_start_no_limit() {
+        let mut driver = Driver::new();
+        driver.complete(30, 100, 3);
+        assert_eq!(driver.max_pending(), None);
     }
 
     #[test]
