@@ -306,3 +306,24 @@ fn implemented_type(header: &str) -> String {
     };
     rest.trim_start().chars().take_while(|c| c.is_alphanumeric()).collect()
 }
+
+#[tokio::test]
+#[allow(clippy::disallowed_methods, reason = "applications spawn their reads with tokio")]
+async fn reads_that_capture_a_static_reference_can_be_spawned() {
+    let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").in_memory();
+    let runtime =
+        Runtime::builder().in_memory(&jraft_core::memory::Network::new()).build().unwrap();
+    let service = builder.runtime(&runtime).start_app(Counter(0)).await.unwrap();
+    let app = service.handle().clone();
+    let reads = tokio::spawn(async move {
+        let text: &'static str = "text";
+        [
+            app.read(move |_| text).await.unwrap(),
+            app.try_read(move |_| Ok::<_, String>(text)).await.unwrap(),
+            app.read_local(move |_| text).await.unwrap(),
+            app.read_after(LogIndex::ZERO, move |_| text).await.unwrap(),
+            app.wait_for(move |_| Some(text)).await.unwrap(),
+        ]
+    });
+    assert_eq!(reads.await.unwrap(), ["text"; 5]);
+}

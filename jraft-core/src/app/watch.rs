@@ -3,6 +3,7 @@
 use std::future::Future;
 
 use jraft_consensus::{NodeStatus, Rejection, Role};
+use jraft_spi::env::BoxFuture;
 use jraft_spi::{LogIndex, RaftError, Status, Term};
 
 use super::read::Reader;
@@ -59,7 +60,9 @@ impl<A: Application> AppHandle<A> {
         f: impl FnMut(&A::View) -> Option<T> + Send + 'static,
     ) -> Result<T, Rejection> {
         self.reader.check_not_reentrant().map_err(|error| self.rejection(error))?;
-        watch::wait_for(self, &self.watches, f).await
+        // Unboxed, rustc cannot prove this `Send` for a closure that holds a `&'static str`.
+        let watch: BoxFuture<'_, _> = Box::pin(watch::wait_for(self, &self.watches, f));
+        watch.await
     }
 
     /// Runs a future each time this node becomes leader.
