@@ -247,6 +247,40 @@ fn bank_survives_restarts_and_loss_of_database() {
     }
 }
 
+#[test]
+#[cfg(feature = "sqlite")]
+fn mirrors_end_equal_after_kills_and_repair() {
+    let dir = tempfile::tempdir().unwrap();
+    let peers = three_addresses();
+    let data = |index: usize| dir.path().join(index.to_string());
+    let file = |index: usize| data(index).with_extension("sqlite");
+    let start = |index: usize| {
+        let mut command = Command::new(example("mirror"));
+        command.args([&peers[index], &peers.join(",")]).args([data(index), file(index)]);
+        ConsoleMember { process: Process::start(&mut command), leader_terms: Vec::new() }
+    };
+    let mut members: Vec<ConsoleMember> = (0..3).map(start).collect();
+    for round in 0..3 {
+        members[round].total(&format!("tea {}", round + 1));
+        members[round].total(&format!("milk{round} 1"));
+        members[round].process.kill();
+        members[(round + 1) % 3].total("milk1 0");
+        if round == 2 {
+            std::fs::remove_dir_all(data(round)).unwrap();
+        }
+        members[round] = start(round);
+    }
+
+    let query = "SELECT group_concat(item || '=' || amount, ' ' ORDER BY item) FROM stock";
+    for index in 0..3 {
+        let mirror = jraft_db::sqlite::rusqlite::Connection::open(file(index)).unwrap();
+        let contents = || mirror.query_row(query, [], |row| row.get::<_, String>(0)).ok();
+        wait_until("the mirror to be equal", || {
+            contents().as_deref() == Some("milk0=1 milk2=1 tea=3")
+        });
+    }
+}
+
 /// A member process and the address of its HTTP API.
 struct HttpMember {
     process: Process,

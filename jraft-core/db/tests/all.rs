@@ -8,6 +8,7 @@ mod damage;
 mod descriptors;
 mod diverged_processes;
 mod failures;
+mod feed;
 mod groups;
 mod notes;
 mod operator;

@@ -28,6 +28,9 @@ const HEADER: ExportHeader =
 const SCHEMA: &str = "sqlite_schema WHERE name NOT GLOB 'sqlite_*'
                       AND tbl_name NOT IN ('jraft_header', 'jraft_probe')";
 const IS_VIRTUAL: &str = "(type = 'table' AND rootpage = 0)";
+/// Selects the names of the row ID that no column of the table `?1` has.
+pub(super) const ROW_ID_ALIAS: &str = "SELECT column1 FROM (VALUES ('rowid'), ('_rowid_'), ('oid'))
+    WHERE column1 NOT IN (SELECT lower(name) FROM pragma_table_xinfo(?1, 'main'))";
 
 /// Precedes the parameters of each execution of a statement.
 const EXECUTION: u8 = 1;
@@ -215,9 +218,7 @@ impl Table {
 
 /// Returns a name of the row ID that no column of `table` has.
 pub(super) fn row_id_alias(db: &Connection, table: &str) -> rusqlite::Result<String> {
-    let query = "SELECT column1 FROM (VALUES ('rowid'), ('_rowid_'), ('oid'))
-                 WHERE column1 NOT IN (SELECT lower(name) FROM pragma_table_xinfo(?1, 'main'))";
-    db.query_row(&internal(query), [table], |row| row.get(0))
+    db.query_row(&internal(ROW_ID_ALIAS), [table], |row| row.get(0))
 }
 
 /// Runs a query whose parameter is `table`, and quotes the names that it returns.

@@ -93,6 +93,10 @@
 //! | `PRAGMA foreign_keys`, `defer_foreign_keys`, `legacy_alter_table`, `recursive_triggers`, `ignore_check_constraints` | until the end of the migration |
 //! | `VACUUM`, and pragmas for tuning, such as `journal_mode` or `optimize` | none |
 //!
+//! # Change feed
+//!
+//! The module [`feed`] records the changed rows of tables, for a consumer that follows them.
+//!
 //! # Foreign keys
 //!
 //! Commands enforce them. A deferred key is checked at the end of each command.
@@ -207,6 +211,7 @@ mod dump;
 mod errors;
 mod extensions;
 mod failing_writes;
+pub mod feed;
 mod files;
 mod functions;
 mod header_table;

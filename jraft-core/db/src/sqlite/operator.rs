@@ -194,11 +194,12 @@ fn describe_error(error: &ApplyError) -> String {
 fn add_row(row: &Row<'_>, result: &mut SqlResult) -> Result<(), ApplyError> {
     let statement: &rusqlite::Statement<'_> = row.as_ref();
     let columns = 0..statement.column_count();
-    result.add_row(columns.map(|column| convert(row.get_ref_unwrap(column))))
+    result.add_row(columns.map(|column| to_sql_value(row.get_ref_unwrap(column), MAX_VALUE_BYTES)))
 }
 
-fn convert(value: ValueRef<'_>) -> SqlValue {
-    let limit = |bytes: &[u8]| bytes[..bytes.len().min(MAX_VALUE_BYTES)].to_vec();
+/// Copies `value`, but at most `max_bytes` of a text or a blob.
+pub(super) fn to_sql_value(value: ValueRef<'_>, max_bytes: usize) -> SqlValue {
+    let limit = |bytes: &[u8]| bytes[..bytes.len().min(max_bytes)].to_vec();
     match value {
         ValueRef::Null => SqlValue::Null,
         ValueRef::Integer(number) => SqlValue::Integer(number),

@@ -1,6 +1,6 @@
 //! What a transaction and a view have in common.
 
-use rusqlite::{Params, Result, Row};
+use rusqlite::{Connection, Params, Result, Row};
 
 use super::{Transaction, View};
 
@@ -29,7 +29,16 @@ pub trait Query {
         F: FnMut(&Row<'_>) -> Result<T>;
 }
 
-/// Both types have `prepare`, but their statements have different types.
+/// The connection of the store itself.
+pub(super) struct Plain<'a>(pub(super) &'a Connection);
+
+impl Plain<'_> {
+    fn prepare(&self, sql: &str) -> Result<rusqlite::Statement<'_>> {
+        self.0.prepare(sql)
+    }
+}
+
+/// All these types have `prepare`, but their statements have different types.
 macro_rules! implement_query {
     ($($type:ty),+) => {$(
         impl Query for $type {
@@ -52,4 +61,4 @@ macro_rules! implement_query {
     )+};
 }
 
-implement_query!(Transaction, View);
+implement_query!(Transaction, View, Plain<'_>);

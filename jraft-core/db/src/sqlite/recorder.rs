@@ -9,7 +9,9 @@ use rusqlite::{Error, ErrorCode, Result, Rows, Statement};
 
 use super::bindable::bindable;
 use super::errors::{is_fault, refused, sql_error};
+use super::feed;
 use super::functions::CallValues;
+use super::query::Plain;
 use super::recording::{Encoder, Format};
 use super::sql::{self, Directive};
 use super::writer::Writer;
@@ -27,6 +29,7 @@ pub(super) struct Recorder {
     progress: Progress,
     /// Whether a write has started, and not yet returned its last row.
     is_writing: bool,
+    has_changed_schema: bool,
     has_altered_table: bool,
     savepoints: Vec<Savepoint>,
     /// Why the call fails, even if the application returns a success.
@@ -81,6 +84,7 @@ impl Recorder {
             encoder: Encoder::new(format, has_digests),
             progress: Progress::Unused,
             is_writing: false,
+            has_changed_schema: false,
             has_altered_table: false,
             savepoints: Vec::new(),
             failure: None,
@@ -124,6 +128,7 @@ impl Recorder {
             let result = self.bind(values, statement);
             self.fail_on_error(writer, result)?;
         }
+        self.has_changed_schema |= sql::changes_schema(sql);
         self.has_altered_table |= sql::starts_with_any_of(sql, &["alter"]);
         self.is_writing = true;
         Ok(self.has_digests && (self.call.has_mixed_engines || writer.can_call_extension(sql)))
@@ -312,6 +317,9 @@ impl Recorder {
         }
 
         writer.flush()?;
+        if self.has_changed_schema {
+            writer.unrestricted(|db| feed::check_schema(&Plain(db)))?;
+        }
         if self.has_altered_table {
             writer.check_virtual_columns()?;
             writer.check_indexes_with_quotes()?;

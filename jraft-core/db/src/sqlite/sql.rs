@@ -255,6 +255,45 @@ pub(super) fn condition_of(definition: &str) -> Option<&str> {
     Some(tokens.0)
 }
 
+/// Returns the text of each column or expression in the definition of an index, without its order.
+pub(super) fn indexed_expressions(definition: &str) -> Vec<&str> {
+    let mut tokens = Tokens(definition);
+    tokens.find(|token| *token == "(");
+    let mut expressions = Vec::new();
+    let mut start = tokens.0;
+    let mut len = 0;
+    let mut depth = 0_usize;
+    while let Some(token) = tokens.next() {
+        match token {
+            "," | ")" if depth == 0 => {
+                expressions.push(&start[..len]);
+                if token == ")" {
+                    break;
+                }
+                start = tokens.0;
+            }
+            "(" => depth += 1,
+            ")" => depth -= 1,
+            _ => {}
+        }
+        let following = Tokens(tokens.0).next();
+        let is_order = is_any_of(token, &["asc", "desc"])
+            && depth == 0
+            && matches!(following, Some("," | ")"));
+        if !is_order {
+            len = start.len() - tokens.0.len();
+        }
+    }
+    expressions
+}
+
+/// Returns `sql` up to its last token.
+pub(super) fn without_final_comment(sql: &str) -> &str {
+    let mut tokens = Tokens(sql);
+    tokens.by_ref().for_each(drop);
+    &sql[..sql.len() - tokens.0.len()]
+}
+
 /// A name in a statement that may refer to something that the application has registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reference<'a> {

@@ -8,6 +8,7 @@ mod divergence;
 mod equality;
 mod exports;
 mod extensions;
+mod feed;
 mod fencing_tokens;
 mod limits;
 mod migrations;
