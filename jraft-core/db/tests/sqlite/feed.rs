@@ -118,7 +118,7 @@ fn keeps_types_and_names_of_columns() {
 }
 
 /// Each has the columns `a`, `b` and `c`, with the columns that identify a row.
-const SCHEMAS: [(&str, &str); 9] = [
+const SCHEMAS: [(&str, &str); 10] = [
     ("a", "CREATE TABLE t(a INTEGER PRIMARY KEY, b UNIQUE, c)"),
     ("rowid", "CREATE TABLE t(a UNIQUE ON CONFLICT REPLACE, b, c, UNIQUE(b, c))"),
     (
@@ -152,6 +152,7 @@ const SCHEMAS: [(&str, &str); 9] = [
          CREATE TRIGGER x AFTER INSERT ON t BEGIN INSERT INTO u VALUES(new.a); END;
          CREATE TRIGGER y AFTER DELETE ON u BEGIN UPDATE t SET c = old.a WHERE a > old.a; END",
     ),
+    ("rowid", "CREATE TABLE t(a, b, c); CREATE UNIQUE INDEX i ON t(json(a)) WHERE json_valid(a)"),
 ];
 
 fn random_write(rng: &mut fastrand::Rng) -> String {

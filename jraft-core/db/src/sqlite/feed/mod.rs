@@ -36,7 +36,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! `docs/develop/change-feed.md` covers migrations, restores and the cost.
+//! `docs/develop/change-feed.md` covers migrations, restores and limits.
 
 mod capture;
 mod change;

@@ -67,7 +67,8 @@ impl<'a> Triggers<'a> {
         ]
     }
 
-    /// Returns the statements for the triggers that must run directly after it, the first one last.
+    /// Returns the statements for the triggers that must run directly after it, in the order of
+    /// their creation. SQLite runs them in the opposite order.
     pub(super) fn after_write(&self) -> [String; 6] {
         let source = &self.source;
         let old = self.values("old");
@@ -114,18 +115,18 @@ impl<'a> Triggers<'a> {
 
     /// Returns a condition that holds for at least the rows that `write` would have to replace.
     fn conflicts_with_new(&self, constraint: &Constraint, write: Write) -> String {
-        let equals_new = |term| equals(term, &term.sql, &self.value_in_new_row(term));
+        let equals_new = |term| equals(term, &term.sql, &self.value_in_new_row(term, constraint));
         let mut conditions: Vec<_> = constraint.terms.iter().map(equals_new).collect();
         conditions.extend(constraint.condition.iter().map(|condition| format!("({condition})")));
         if write == Write::Update {
-            conditions
-                .push(format!("NOT {}", self.same_key(&self.key(&self.source), &self.key("old"))));
+            let is_updated_row = self.same_key(&self.key(&self.source), &self.key("old"));
+            conditions.push(format!("NOT {is_updated_row}"));
         }
         conditions.join(" AND ")
     }
 
     /// Returns the value that `term` has for the row that is about to be written.
-    fn value_in_new_row(&self, term: &Term) -> String {
+    fn value_in_new_row(&self, term: &Term, constraint: &Constraint) -> String {
         let mut columns = Vec::new();
         for column in &self.table.columns {
             let name = quote(&column.name);
@@ -142,7 +143,10 @@ impl<'a> Triggers<'a> {
         if is_row_id {
             return format!("new.{}", term.sql);
         }
-        format!("(SELECT {} FROM (SELECT {}))", term.sql, columns.join(", "))
+        // The expression of a partial index may fail for other rows.
+        let condition = constraint.condition.as_deref().unwrap_or("1");
+        let row = format!("(SELECT {}) AS {}", columns.join(", "), self.source);
+        format!("(SELECT {} FROM {row} WHERE {condition})", term.sql)
     }
 
     fn report_replaced(&self, write: Write) -> String {
