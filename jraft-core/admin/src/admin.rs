@@ -49,11 +49,9 @@ pub(crate) struct Admin {
     /// The PEERS argument, from which the other processes are discovered.
     pub(crate) peers: Configuration,
     pub(crate) group: Option<GroupId>,
-    /// The longest wait for the result of a change.
-    pub(crate) operation_timeout: Duration,
     /// How long `status` and `can-restart` wait.
     pub(crate) health_wait: Duration,
-    /// How long `cluster` waits for replicas to move.
+    /// The longest wait for replicas to move, or for a leader after `reset-peers`.
     pub(crate) timeout: Duration,
 }
 

@@ -68,7 +68,6 @@ async fn run(args: &mut Args) -> Result<Output, Failure> {
         peers: args.peers.clone().unwrap_or_default(),
         group: None,
         health_wait: args.health_wait(),
-        operation_timeout: args.operation_timeout(),
         timeout: args.operation_timeout(),
     };
     if let Some(choice) = &args.group {

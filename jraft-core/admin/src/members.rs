@@ -14,7 +14,7 @@ use crate::output::{Failure, Output, confirm};
 
 /// How long a query waits for a leader.
 const QUERY_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the target of a transfer may take to become the leader. It waits for no timeout.
+/// How long the target of a transfer may take to become the leader. It campaigns at once.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -121,7 +121,7 @@ impl Admin {
     ) {
         let env = self.runtime.env();
         let timeouts = before.groups.values().map(|group| group.view().scale_wait(LEADER_TIMEOUT));
-        let timeout = timeouts.max().unwrap_or_default().min(self.operation_timeout);
+        let timeout = timeouts.max().unwrap_or_default().min(self.timeout);
         let deadline = env.clock.now() + timeout;
         let mut pending: Vec<&GroupId> = before.groups.keys().collect();
         pending.retain(|group| results.get(*group).is_none_or(Result::is_ok));

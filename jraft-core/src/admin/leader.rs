@@ -76,7 +76,7 @@ impl CliService {
         self.wait_for_leader(group, conf, remaining).await
     }
 
-    /// Returns the election timeout of the first voter in `conf` that tells it, or else 0.
+    /// Returns the election timeout from the first voter in `conf` that reports one, or 0.
     pub(crate) async fn election_timeout_ms(&self, group: &GroupId, conf: &Configuration) -> u64 {
         let ask = |peer| self.fetch_reports(PeerId::endpoint(peer), Some(group), DISCOVERY_TIMEOUT);
         let mut responses: FuturesUnordered<_> = conf.peers().iter().map(ask).collect();

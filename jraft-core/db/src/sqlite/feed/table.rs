@@ -13,9 +13,7 @@ pub(super) struct Table {
     pub(super) name: String,
     /// The columns that a change has.
     pub(super) columns: Vec<Column>,
-    /// What identifies a row: its row ID, or else its primary key.
-    pub(super) key: Vec<Term>,
-    /// Each way in which a new row can conflict with another.
+    /// The unique constraints. The first is the [key](Self::key).
     pub(super) constraints: Vec<Constraint>,
 }
 
@@ -32,7 +30,6 @@ pub(super) struct Constraint {
     pub(super) condition: Option<String>,
 }
 
-#[derive(Clone)]
 pub(super) struct Term {
     /// A quoted name, or an expression in parentheses.
     pub(super) sql: String,
@@ -66,7 +63,12 @@ impl Table {
         if columns.len() > MAX_COLUMNS {
             return Err(cannot_capture(&name, &format!("it has more than {MAX_COLUMNS} columns")));
         }
-        Ok(Self { name, columns, key: constraints[0].terms.clone(), constraints })
+        Ok(Self { name, columns, constraints })
+    }
+
+    /// Returns the terms that identify a row: the row ID, or else the primary key.
+    pub(super) fn key(&self) -> &[Term] {
+        &self.constraints[0].terms
     }
 }
 

@@ -51,7 +51,7 @@ impl<'a> Triggers<'a> {
 
     /// Returns the statements for the triggers that must run directly before a row is written.
     pub(super) fn before_write(&self) -> [String; 5] {
-        let keys = numbered("key", self.table.key.len());
+        let keys = numbered("key", self.table.key().len());
         let create_table =
             format!("CREATE TABLE {}({keys}, {})", self.saved, self.feed_columns("old"));
         // A saved row that leaves its key in another way must not count as replaced.
@@ -221,7 +221,7 @@ impl<'a> Triggers<'a> {
     }
 
     fn same_key(&self, left: &[String], right: &[String]) -> String {
-        let pairs = self.table.key.iter().zip(left.iter().zip(right));
+        let pairs = self.table.key().iter().zip(left.iter().zip(right));
         let conditions: Vec<_> =
             pairs.map(|(term, (left, right))| equals(term, left, right)).collect();
         format!("({})", conditions.join(" AND "))
@@ -229,7 +229,7 @@ impl<'a> Triggers<'a> {
 
     /// Returns the key of `row`, which is `old`, `new` or the table.
     fn key(&self, row: &str) -> Vec<String> {
-        self.table.key.iter().map(|term| format!("{row}.{}", term.sql)).collect()
+        self.table.key().iter().map(|term| format!("{row}.{}", term.sql)).collect()
     }
 
     fn values(&self, row: &str) -> String {
