@@ -10,6 +10,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 pub use jraft_consensus::peer_reports::versions::{PROTOCOL_VERSION, first_protocol_version};
+#[cfg(feature = "tls")]
+pub use jraft_rpc::internal::install_tls_provider;
 use jraft_spi::env::BoxFuture;
 pub use jraft_spi::format::{Format, UnsupportedFormat};
 pub use jraft_spi::message::SupportedVersions;
@@ -29,6 +31,7 @@ use crate::admin::{CliService, GroupResults};
 use crate::backup::{BackupError, Description, Target};
 #[cfg(feature = "wal")]
 pub use crate::backup::{
+    counted::Counted,
     download::{Downloaded, Sources, newest_copy},
     json::{decode_json, encode_json},
     stopped::{OpenDatabase, StoppedDatabase, StoppedDirectory, StoppedReplica},
@@ -63,6 +66,18 @@ pub mod health {
     pub use crate::status::transfers::{TransferRow, TransferTable};
     pub use crate::status::upgrade::upgrade_state;
     pub use jraft_spi::advice::Advice;
+}
+
+/// What `jraft-archive` needs to follow a group's log, and to join it with a backup.
+pub mod archive {
+    pub use crate::app::without_marks;
+    #[cfg(feature = "wal")]
+    pub use crate::backup::extension::Extension;
+    pub use crate::command::{Payload, decode_payload};
+    pub use crate::service::admin::archive::{
+        Anchor, Application, ArchiveClient, Batch, EntriesRequest, FetchError, GroupMark,
+        MarkRequest,
+    };
 }
 
 /// What the arguments of a machine share with those of a member.
@@ -292,6 +307,13 @@ pub trait TargetExt {
 
     fn describe_stopped(&self) -> Description;
 
+    fn store_description(
+        &self,
+        description: Description,
+    ) -> impl Future<Output = Result<(), BackupError>> + Send;
+
+    fn clear(&self) -> impl Future<Output = Result<(), BackupError>> + Send;
+
     fn download<F: Future<Output = Result<Sources, Status>> + Send>(
         &self,
         parts: &[Part],
@@ -314,6 +336,14 @@ impl TargetExt for Target {
 
     fn describe_stopped(&self) -> Description {
         Self::describe_stopped(self)
+    }
+
+    async fn store_description(&self, description: Description) -> Result<(), BackupError> {
+        Self::store_description(self, description).await
+    }
+
+    async fn clear(&self) -> Result<(), BackupError> {
+        Self::clear(self).await
     }
 
     async fn download<F: Future<Output = Result<Sources, Status>> + Send>(

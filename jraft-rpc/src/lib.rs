@@ -45,7 +45,7 @@ pub use io::{Accept, Accepted, Net, Stream, TcpNet};
 pub mod internal {
     pub use crate::factory::{BoltRpcFactory, PortCheck};
     #[cfg(feature = "tls")]
-    pub use crate::io::tls::{PortKind, Role, Secrets, TlsError, TlsNet};
+    pub use crate::io::tls::{PortKind, Role, Secrets, TlsError, TlsNet, install_tls_provider};
     pub use crate::io::{
         Acceptor, Authenticated, HostCheck, PeerIdentity, PendingConnections, PendingSlot, PipeNet,
     };

@@ -15,6 +15,7 @@ use jraft_core::{Configuration, GroupId, PeerId, Runtime};
 use crate::admin::GroupChoice;
 use crate::cluster::ClusterCommand;
 use crate::paths::local_path;
+use crate::place::{Place, place};
 use crate::secret::SecretCommand;
 use crate::typed::parse_duration;
 
@@ -109,6 +110,11 @@ impl Args {
         if self.grpc {
             options.rpc_protocol = RpcProtocol::Grpc;
         }
+        // An archiver must be able to receive any entry that the members accept.
+        #[cfg(feature = "object-store")]
+        if matches!(self.command, Command::Archive(_)) {
+            options.max_frame_bytes = i32::MAX;
+        }
         let runtime = self.tls.runtime_builder().options(options);
         Ok(match self.command {
             Command::Dashboard { insecure: true, .. } => runtime.insecure().build()?,
@@ -185,17 +191,25 @@ pub(crate) enum Command {
         #[arg(value_parser = parse_peer)]
         new: PeerId,
     },
-    /// Save a group or a sharded cluster to a local directory, running or stopped
+    /// Save a group or a sharded cluster to a directory or a bucket, running or stopped
     #[command(long_about = crate::backup::HELP)]
     Backup(crate::backup::BackupArgs),
     /// Check that a backup is complete and intact. Needs no PEERS
     ///
     /// Reads every file, and compares its size and checksum with those recorded in the backup.
     VerifyBackup {
-        /// The directory that `backup` has written
-        #[arg(value_parser = local_path())]
-        dir: PathBuf,
+        /// The backup: a directory, or s3://BUCKET/PREFIX
+        #[arg(value_parser = place())]
+        dir: Place,
     },
+    /// Copy a backup to or from a bucket, and verify the copy. Needs no PEERS
+    #[cfg(feature = "object-store")]
+    #[command(long_about = crate::remote::COPY_HELP)]
+    CopyBackup(crate::remote::CopyArgs),
+    /// Keep every write of a group or a cluster, and restore any second
+    #[cfg(feature = "object-store")]
+    #[command(subcommand, long_about = crate::archive::HELP)]
+    Archive(crate::archive::ArchiveCommand),
     /// Save a snapshot of each group on one of its members; exit with 1 if a group has none, or
     /// one that may lack acknowledged writes
     ///
@@ -253,11 +267,23 @@ impl Command {
         }
     }
 
+    /// Returns whether `--group` refers to what is in an archive, and not to a running group.
+    pub(crate) const fn reads_archive(&self) -> bool {
+        match self {
+            #[cfg(feature = "object-store")]
+            Self::Archive(command) => command.is_local(),
+            _ => false,
+        }
+    }
+
     /// Returns whether the command contacts no process.
     pub(crate) const fn is_local(&self) -> bool {
         match self {
             #[cfg(feature = "sqlite")]
             Self::Sqlite(_) => true,
+            #[cfg(feature = "object-store")]
+            Self::CopyBackup(_) => true,
+            command if command.reads_archive() => true,
             Self::Completions { .. } | Self::Secret(_) => true,
             Self::Backup(args) => !args.from.is_empty(),
             Self::VerifyBackup { .. } | Self::Cluster(ClusterCommand::Readdress { .. }) => true,
@@ -589,6 +615,7 @@ Examples:
   jraft-admin groups --unhealthy                       (one line per group)
   jraft-admin rebalance                                (after a restart)
   jraft-admin backup ./monday                          (a group or a whole cluster)
+  jraft-admin archive run s3://bucket/notes --keep 14d (to restore any second)
   jraft-admin -g counter status                        (one of many groups)
   jraft-admin -g counter transfer best                 (before stopping the leader)
   jraft-admin -g counter add 127.0.0.1:8084

@@ -3,10 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
-use jraft_cluster::admin::BackupInfo;
+use jraft_cluster::admin::{BackupInfo, MANIFEST, shard_dir};
 use jraft_core::backup::{self, BackupError, BackupKind, Description, Target};
-use jraft_core::internal::health::NodeReportExt;
-use jraft_core::internal::health::format_bytes;
+use jraft_core::internal::health::{Inventory, NodeReportExt, format_bytes};
 use jraft_core::internal::{MACHINE_FILE, Part, StoppedDirectory, TargetExt};
 use jraft_core::snapshot::SnapshotTable;
 use jraft_core::{GroupId, RaftError, Status};
@@ -15,11 +14,12 @@ use serde_json::{Value, json};
 
 use crate::admin::{Admin, named_group};
 use crate::output::{Failure, Output, count_of, list_names};
-use crate::paths::{local_path, saved_in};
+use crate::paths::local_path;
+use crate::place::{Place, place};
 use crate::progress;
 
 pub(crate) const HELP: &str = "\
-Save a group or a sharded cluster to a local directory
+Save a group or a sharded cluster to a directory or a bucket
 
 With PEERS, the leaders stream their state over the network, while they keep serving. The backup \
 has every write that was acknowledged before the command, and all shards of a cluster as of one \
@@ -33,8 +33,13 @@ again afterwards.
 If the command fails or is interrupted, run it again with the same directory. To restore a cluster, \
 run `cluster restore`. To restore a group, start its members with `recover_from`.
 
+For a bucket, the keys are in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Set AWS_REGION too, or \
+AWS_ENDPOINT_URL for another server than Amazon's. The backup passes through TMPDIR (default: \
+/var/tmp), which needs room for it.
+
 Examples:
   jraft-admin 10.0.0.1:8081 backup ./monday
+  jraft-admin 10.0.0.1:8081 backup s3://bucket/monday
   jraft-admin 10.0.0.1:8081 backup ./monday --group counter
   jraft-admin 10.0.0.1:8081 backup ./rescue --without-quorum
   jraft-admin backup ./monday --from /mnt/old1/data --from /mnt/old2/data
@@ -49,9 +54,10 @@ const STOPPED_HINT: &str = "The backup may lack acknowledged writes, unless thes
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct BackupArgs {
-    /// A directory that is empty, does not exist, or holds an interrupted backup
-    #[arg(value_parser = local_path())]
-    dir: PathBuf,
+    /// A directory that is empty, does not exist, or holds an interrupted backup; or
+    /// s3://BUCKET/PREFIX
+    #[arg(value_parser = place())]
+    dir: Place,
     /// Read this data directory of a stopped process, in place of PEERS. Can be repeated
     #[arg(long, value_name = "DATA_DIR")]
     #[arg(value_parser = local_path())]
@@ -79,73 +85,92 @@ impl Admin {
         args: &BackupArgs,
         bar: &ProgressBar,
     ) -> Result<Output, Failure> {
-        let cluster = self.cluster()?.on_progress(progress::of_cluster(bar));
-        let Some(data_dir) = args.from.first() else {
-            if self.selects_shards().await? {
-                if self.group.is_some() {
-                    return Err(Failure::invalid(
-                        "one shard cannot be restored alone: omit `--group` to save the whole cluster",
-                    ));
-                }
-                return back_up_cluster(&cluster, &args.dir, args.without_quorum).await;
-            }
-            return self.download_group(args, bar).await;
-        };
-
-        if self.group.is_none() && data_dir.join(MACHINE_FILE).exists() {
-            let info = cluster.backup_stopped(&args.from, &args.dir, open_stopped).await?;
-            return Ok(saved_in(&args.dir, cluster_output("saved", &info)));
-        }
-        self.copy_stopped_group(args, bar).await
+        self.write_backup(&args.dir, bar, async |dir| self.back_up_to(dir, args, bar).await).await
     }
 
-    pub(crate) async fn verify_backup(
+    async fn back_up_to(
         &self,
         dir: &Path,
-        bar: &ProgressBar,
-    ) -> Result<Output, Failure> {
-        if ["manifest.json", "shard-0"].iter().any(|name| dir.join(name).exists()) {
-            return Ok(cluster_output(
-                "verified",
-                &self.cluster()?.on_progress(progress::of_cluster(bar)).verify_backup(dir).await?,
-            ));
-        }
-        let bytes = backup::read_table(&self.runtime, dir).await?.bytes();
-        let on_bytes = progress::of_bytes(bar, "verified", bytes);
-        let table = backup::verify(&self.runtime, dir, on_bytes).await?;
-        self.group_output("verified", &table, dir).await
-    }
-
-    async fn download_group(
-        &self,
         args: &BackupArgs,
         bar: &ProgressBar,
     ) -> Result<Output, Failure> {
+        let cluster = self.cluster()?.on_progress(progress::of_cluster(bar));
+        let Some(data_dir) = args.from.first() else {
+            return match self.group_to_save().await? {
+                Some((name, inventory)) => {
+                    self.download_group(&name, &inventory, dir, args, bar).await
+                }
+                None => back_up_cluster(&cluster, dir, args.without_quorum).await,
+            };
+        };
+        if self.group.is_none() && data_dir.join(MACHINE_FILE).exists() {
+            let info = cluster.backup_stopped(&args.from, dir, open_stopped).await?;
+            return Ok(cluster_output("saved", &info));
+        }
+        self.copy_stopped_group(dir, args, bar).await
+    }
+
+    /// Returns the running group that the arguments select, or `None` for a cluster.
+    pub(crate) async fn group_to_save(&self) -> Result<Option<(GroupId, Inventory)>, Failure> {
+        if self.selects_shards().await? {
+            let message =
+                "one shard cannot be restored alone: omit `--group` to save the whole cluster";
+            return if self.group.is_some() { Err(Failure::invalid(message)) } else { Ok(None) };
+        }
         let inventory = self.inventory(&[]).await?;
         let name = self.choose_group(&inventory.groups.keys().collect::<Vec<_>>())?;
-        let group = named_group(&inventory, &name)?;
-        let view = group.view();
-        if view.is_sofajraft() {
+        if named_group(&inventory, &name)?.view().is_sofajraft() {
             return Err(Failure::invalid(
                 "SOFAJRaft cannot stream a backup: run `snapshot`, and copy its directory",
             ));
         }
+        Ok(Some((name, inventory)))
+    }
+
+    /// The output starts with `action`.
+    pub(crate) async fn verify_backup(
+        &self,
+        action: &str,
+        dir: &Path,
+        bar: &ProgressBar,
+    ) -> Result<Output, Failure> {
+        if [MANIFEST, &shard_dir(0)].iter().any(|name| dir.join(name).exists()) {
+            let cluster = self.cluster()?.on_progress(progress::of_cluster(bar));
+            return Ok(cluster_output(action, &cluster.verify_backup(dir).await?));
+        }
+        let bytes = backup::read_table(&self.runtime, dir).await?.bytes();
+        let on_bytes = progress::of_bytes(bar, "verified", bytes);
+        let table = backup::verify(&self.runtime, dir, on_bytes).await?;
+        self.group_output(action, &table, dir).await
+    }
+
+    async fn download_group(
+        &self,
+        name: &GroupId,
+        inventory: &Inventory,
+        dir: &Path,
+        args: &BackupArgs,
+        bar: &ProgressBar,
+    ) -> Result<Output, Failure> {
+        let group = named_group(inventory, name)?;
+        let view = group.view();
         // PEERS may name only the member that is about to fail.
         let members = if view.status.conf.is_empty() { &self.peers } else { &view.status.conf };
-        let mut target = self.create_target(&args.dir, bar).await?;
+        let mut target = self.create_target(dir, bar).await?;
         if args.without_quorum {
             target = target.allow_without_quorum();
         }
-        let table = target.download_group(&name, members).await?;
+        let table = target.download_group(name, members).await?;
         target.complete().await?;
-        let output = saved_in(&args.dir, self.group_output("saved", &table, &args.dir).await?);
+        let output = self.group_output("saved", &table, dir).await?;
         // The backup is complete, and could not be repeated, so no missing process fails it.
         let processes: Vec<_> = inventory.processes.keys().cloned().collect();
-        Ok(self.add_coverage(output, &inventory, &processes))
+        Ok(self.add_coverage(output, inventory, &processes))
     }
 
     async fn copy_stopped_group(
         &self,
+        dir: &Path,
         args: &BackupArgs,
         bar: &ProgressBar,
     ) -> Result<Output, Failure> {
@@ -163,10 +188,10 @@ impl Admin {
         let group = self.choose_group(&stored)?;
 
         let replica = StoppedDirectory::newest_replica(&mut directories, &group)?;
-        let target = self.create_target(&args.dir, bar).await?;
+        let target = self.create_target(dir, bar).await?;
         let table = target.copy(replica, &Part { group, subdir: None }).await?;
         target.complete().await?;
-        Ok(saved_in(&args.dir, self.group_output("saved", &table, &args.dir).await?))
+        self.group_output("saved", &table, dir).await
     }
 
     /// Reports on the backup of one group in `dir`.
@@ -221,7 +246,7 @@ pub(crate) async fn back_up_cluster(
     } else {
         cluster.backup(dir).await?
     };
-    Ok(saved_in(dir, cluster_output("saved", &info)))
+    Ok(cluster_output("saved", &info))
 }
 
 /// Reports on the backup of a cluster.

@@ -14,6 +14,8 @@ use serde_json::json;
 use crate::backup::{WITHOUT_QUORUM, back_up_cluster, cluster_output};
 use crate::output::{Failure, Output, confirm, count_of, list};
 use crate::paths::local_path;
+use crate::place::{Place, place};
+use crate::progress;
 use crate::typed::{List, parse_duration};
 
 #[derive(clap::Subcommand, Debug)]
@@ -52,14 +54,15 @@ pub(crate) enum ClusterCommand {
         /// A duration such as 10m, or `never`
         time: ReplaceAfter,
     },
-    /// Save all shards to a local directory, while the cluster keeps serving
+    /// Save all shards to a directory or a bucket, while the cluster keeps serving
     ///
     /// The backup has all shards as of one instant. This is the same as `jraft-admin PEERS backup`,
     /// whose help has the details.
     Backup {
-        /// A directory that is empty, does not exist, or holds an interrupted backup
-        #[arg(value_parser = local_path())]
-        dir: PathBuf,
+        /// A directory that is empty, does not exist, or holds an interrupted backup; or
+        /// s3://BUCKET/PREFIX
+        #[arg(value_parser = place())]
+        dir: Place,
         #[arg(long, help = WITHOUT_QUORUM)]
         without_quorum: bool,
     },
@@ -73,9 +76,9 @@ pub(crate) enum ClusterCommand {
     /// If the cluster exists, this fills only the shards without data: after an interrupted
     /// restore, or after `recover`. Those shards are then older than the others.
     Restore {
-        /// The directory that `backup` has written
-        #[arg(value_parser = local_path())]
-        dir: PathBuf,
+        /// The backup: a directory, or s3://BUCKET/PREFIX
+        #[arg(value_parser = place())]
+        dir: Place,
         #[command(flatten)]
         options: RestoreArgs,
     },
@@ -230,7 +233,12 @@ impl From<Error> for Failure {
 }
 
 impl ClusterCommand {
-    pub(crate) async fn run(&self, admin: Admin, bar: &ProgressBar) -> Result<Output, Failure> {
+    pub(crate) async fn run(
+        &self,
+        tool: &crate::admin::Admin,
+        bar: &ProgressBar,
+    ) -> Result<Output, Failure> {
+        let admin = tool.cluster()?.on_progress(progress::of_cluster(bar));
         match self {
             Self::Init { shards, if_absent, options } => {
                 match admin.init(*shards, options.options()).await {
@@ -252,10 +260,14 @@ impl ClusterCommand {
                 Ok(Output::new(format_replacement(*time), json!({ "replace_after": time })))
             }
             Self::Backup { dir, without_quorum } => {
-                back_up_cluster(&admin, dir, *without_quorum).await
+                let save = async |dir: &Path| back_up_cluster(&admin, dir, *without_quorum).await;
+                tool.write_backup(dir, bar, save).await
             }
             Self::Restore { dir, options } => {
-                Ok(cluster_output("restored", &admin.restore(dir, options.options()).await?))
+                let restore = async |dir: &Path| {
+                    Ok(cluster_output("restored", &admin.restore(dir, options.options()).await?))
+                };
+                tool.read_backup(dir, bar, restore).await
             }
             Self::Readdress { dir, mapping } => {
                 Ok(readdress_output(dir, &admin.readdress(dir, &List::concat(mapping)).await?))

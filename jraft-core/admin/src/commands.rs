@@ -17,17 +17,13 @@ use crate::admin::{Admin, endpoints};
 use crate::args::{Args, Command};
 use crate::members::Members;
 use crate::output::{Failure, Output, count_of, rejection, summarize};
-use crate::progress;
 
 /// The maximum number of groups whose states are hashed at a time.
 const CONCURRENT_HASH_CHECKS: usize = 8;
 
 impl Admin {
-    pub(crate) async fn run(
-        &self,
-        command: &Command,
-        bar: &ProgressBar,
-    ) -> Result<Output, Failure> {
+    pub(crate) async fn run(&self, args: &Args, bar: &ProgressBar) -> Result<Output, Failure> {
+        let command = &args.command;
         if command.changes_members() && self.selects_shards().await? {
             let message =
                 "a sharded cluster manages the members of its groups, and would undo this";
@@ -47,11 +43,18 @@ impl Admin {
             Command::Top { once } => self.top(*once).await,
             Command::Secret(_) => unreachable!("that command needs no runtime"),
             Command::Dashboard { listen, .. } => self.dashboard(listen).await,
-            Command::Cluster(command) => {
-                command.run(self.cluster()?.on_progress(progress::of_cluster(bar)), bar).await
-            }
+            Command::Cluster(command) => command.run(self, bar).await,
             Command::Backup(args) => self.backup(args, bar).await,
-            Command::VerifyBackup { dir } => self.verify_backup(dir, bar).await,
+            Command::VerifyBackup { dir } => {
+                self.read_backup(dir, bar, async |dir| {
+                    self.verify_backup("verified", dir, bar).await
+                })
+                .await
+            }
+            #[cfg(feature = "object-store")]
+            Command::CopyBackup(args) => self.copy_backup(args, bar).await,
+            #[cfg(feature = "object-store")]
+            Command::Archive(command) => self.archive(command, args.group.as_ref(), bar).await,
             Command::OneGroup(command) => {
                 members.expect("the arguments were checked").run(command).await
             }
@@ -70,7 +73,7 @@ impl Admin {
             Command::Rebalance { groups } => self.rebalance(groups).await,
             Command::ResetPeers { survivors, yes } => self.reset_peers(survivors, *yes).await,
             #[cfg(feature = "sqlite")]
-            Command::Sqlite(command) => command.run(bar),
+            Command::Sqlite(command) => command.run(self, bar).await,
         }
     }
 

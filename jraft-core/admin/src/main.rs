@@ -2,6 +2,8 @@
 #![allow(clippy::print_stderr, reason = "a command-line tool prints its errors")]
 
 mod admin;
+#[cfg(feature = "object-store")]
+mod archive;
 mod args;
 mod backup;
 mod cluster;
@@ -12,7 +14,10 @@ mod members;
 mod output;
 mod overview;
 mod paths;
+mod place;
 mod progress;
+#[cfg(feature = "object-store")]
+mod remote;
 mod reset;
 mod script;
 mod secret;
@@ -70,11 +75,11 @@ async fn run(args: &mut Args) -> Result<Output, Failure> {
         health_wait: args.health_wait(),
         timeout: args.operation_timeout(),
     };
-    if let Some(choice) = &args.group {
+    if let Some(choice) = args.group.as_ref().filter(|_| !args.command.reads_archive()) {
         admin.select_group(choice).await?;
     }
     admin.respell(&mut args.command).await;
-    let result = admin.run(&args.command, &bar).await;
+    let result = admin.run(args, &bar).await;
     bar.finish_and_clear();
     result
 }

@@ -137,6 +137,14 @@ impl Failure {
         self
     }
 
+    #[cfg(feature = "object-store")]
+    pub(crate) fn map_message(self, change: impl FnOnce(&str) -> String) -> Self {
+        Self {
+            status: Status::from_wire(self.status.code(), change(self.status.message())),
+            ..self
+        }
+    }
+
     fn to_json(&self) -> Value {
         json!({
             "outcome": self.outcome.name(),

@@ -5,8 +5,6 @@ use std::path::{Path, PathBuf};
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use jraft_core::internal::check_local_path;
 
-use crate::output::Output;
-
 /// Refuses what is not meant as a local path, such as a URL or `-`.
 pub(crate) fn local_path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| check_local_path(&path).map(|()| path))
@@ -15,12 +13,4 @@ pub(crate) fn local_path() -> impl TypedValueParser<Value = PathBuf> {
 /// Returns `path` as text, so that a reader need not know the working directory.
 pub(crate) fn absolute(path: &Path) -> String {
     std::path::absolute(path).as_deref().unwrap_or(path).display().to_string()
-}
-
-/// Adds where a command has saved a backup.
-pub(crate) fn saved_in(dir: &Path, mut output: Output) -> Output {
-    let dir = absolute(dir);
-    output.text += &format!("\nin {dir}");
-    output.json["path"] = dir.into();
-    output
 }

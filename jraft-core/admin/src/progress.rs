@@ -52,6 +52,13 @@ pub(crate) fn of_bytes(bar: &ProgressBar, action: &'static str, total: u64) -> O
     })
 }
 
+/// Returns a callback that takes the bytes so far, and their total.
+#[cfg(feature = "object-store")]
+pub(crate) fn of_copy(bar: &ProgressBar, action: &'static str) -> impl Fn(u64, u64) + use<> {
+    let display = Display::new(bar);
+    move |done, total| display.show_bytes(action, done, total)
+}
+
 fn style(template: &str) -> ProgressStyle {
     ProgressStyle::with_template(template).expect("the template is valid")
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use jraft_core::GroupId;
-use jraft_core::admin::{SqlResult, SqlTable, SqlValue};
+use jraft_core::admin::{SqlResult, SqlStatement, SqlTable, SqlValue};
 use serde_json::{Value, json};
 
 use crate::admin::Admin;
@@ -29,6 +29,9 @@ pub(crate) struct SqlArgs {
     /// Allow the statements to write. They take effect together, or not at all
     #[arg(long)]
     write: bool,
+    /// Undo the writes, and show how many rows each statement would change
+    #[arg(long, requires = "write")]
+    dry_run: bool,
     /// Stop the statements after this time, such as 60, 500ms or 5m. A write delays all commands
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     time_limit: Duration,
@@ -85,6 +88,10 @@ impl Admin {
             let result = self.cli.query_sql(group, &self.peers, &script, time_limit).await?;
             return Ok(output(&result, /* is_write */ false));
         }
+        if args.dry_run {
+            let result = self.cli.dry_run_sql(group, &self.peers, &script, time_limit).await?;
+            return Ok(dry_run_output(&result));
+        }
         match self.cli.write_sql(group, &self.peers, &script, time_limit).await {
             Ok(result) => Ok(output(&result, /* is_write */ true)),
             Err(error) if error.is_rejected() => Err(Failure::from(error).hint("Nothing changed.")),
@@ -118,6 +125,29 @@ fn output(result: &SqlResult, is_write: bool) -> Output {
     Output::new(sections.join("\n\n"), json!({ "tables": tables, "changes": result.changes }))
 }
 
+fn dry_run_output(result: &SqlResult) -> Output {
+    let mut rows = vec![["NUMBER", "ROWS", "STATEMENT"].map(str::to_owned)];
+    for SqlStatement { number, text, changes, .. } in &result.statements {
+        let text = escape_controls(&text.split_whitespace().collect::<Vec<_>>().join(" "));
+        rows.push([number.to_string(), changes.to_string(), text]);
+    }
+    let listed: u64 = result.statements.iter().map(|statement| statement.changes).sum();
+    if let rest @ 1.. = result.changes.saturating_sub(listed) {
+        rows.push([String::new(), rest.to_string(), "(the later statements)".to_owned()]);
+    }
+
+    let mut output = output(result, /* is_write */ false);
+    let total =
+        format!("would change {}; nothing changed", count_of(result.changes as usize, "row"));
+    let table =
+        if rows.len() > 1 { align(&rows, |column| column < 2).join("\n") } else { String::new() };
+    let sections = [output.text, table, total].into_iter().filter(|section| !section.is_empty());
+    output.text = sections.collect::<Vec<_>>().join("\n\n");
+    output.json["statements"] = json!(result.statements);
+    output.json["dry_run"] = true.into();
+    output
+}
+
 fn format_table(table: &SqlTable) -> String {
     let header: Vec<String> = table.columns.iter().map(|name| escape_controls(name)).collect();
     let mut rows = vec![header];
@@ -131,7 +161,7 @@ fn format_table(table: &SqlTable) -> String {
     format!("{}\n({})", lines.join("\n"), count_of(table.rows.len(), "row"))
 }
 
-fn format_value(value: &SqlValue) -> String {
+pub(crate) fn format_value(value: &SqlValue) -> String {
     match value {
         SqlValue::Null => "NULL".to_owned(),
         SqlValue::Integer(number) => number.to_string(),
@@ -142,7 +172,7 @@ fn format_value(value: &SqlValue) -> String {
 }
 
 /// Keeps a stored text from breaking the table, or from controlling the operator's terminal.
-fn escape_controls(text: &str) -> String {
+pub(crate) fn escape_controls(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         if character.is_control() {
@@ -160,7 +190,7 @@ fn table_to_json(table: &SqlTable) -> Value {
     json!({ "columns": table.columns, "rows": rows })
 }
 
-fn value_to_json(value: &SqlValue) -> Value {
+pub(crate) fn value_to_json(value: &SqlValue) -> Value {
     match value {
         SqlValue::Blob(blob) => json!({ "hex": hex(blob) }),
         // JSON has no infinity.
@@ -193,6 +223,7 @@ or on none, and the leader logs your address and the name in your certificate, b
   jraft-admin $PEERS -g notes sql --write \"UPDATE notes SET text = '' WHERE id = 7\"
   jraft-admin $PEERS -g notes sql --write --time-limit 5m 'REINDEX notes_by_day'
   jraft-admin $PEERS -g notes sql --write --file fix.sql
+  jraft-admin $PEERS -g notes sql --write --file fix.sql --dry-run   # counts the rows, and undoes it
 
 A write bypasses the checks in the application's code, and in a cluster, the choice of a shard by
 key. It is accepted even while the disks are almost full. The exit status is 0 if it has taken

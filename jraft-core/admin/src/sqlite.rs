@@ -9,8 +9,10 @@ use jraft_core::{RaftError, Status};
 use jraft_db::sqlite::{FileOptions, backup_to_file, file_to_backup};
 use serde_json::json;
 
+use crate::admin::Admin;
 use crate::output::{Failure, Output};
 use crate::paths::{absolute, local_path};
+use crate::place::{Place, place};
 use crate::progress;
 
 const PROGRESS_TEMPLATE: &str = "{spinner} {msg} {bar:30} {bytes}/{total_bytes}, {elapsed}";
@@ -33,9 +35,10 @@ pub(crate) enum SqliteCommand {
     /// Convert the backup of a group or of one shard to an ordinary SQLite file
     #[command(long_about = BACKUP_TO_SQLITE)]
     BackupToSqlite {
-        /// The backup of a group, or `shard-N` in the backup of a cluster
-        #[arg(value_parser = local_path())]
-        backup: PathBuf,
+        /// The backup of a group, or `shard-N` in the backup of a cluster. A directory, or
+        /// s3://BUCKET/PREFIX
+        #[arg(value_parser = place())]
+        backup: Place,
         /// The SQLite file to create
         #[arg(value_parser = local_path())]
         file: PathBuf,
@@ -43,17 +46,19 @@ pub(crate) enum SqliteCommand {
 }
 
 impl SqliteCommand {
-    pub(crate) fn run(&self, bar: &ProgressBar) -> Result<Output, Failure> {
-        let options = show_progress(bar);
+    pub(crate) async fn run(&self, admin: &Admin, bar: &ProgressBar) -> Result<Output, Failure> {
         match self {
             Self::SqliteToBackup { file, backup, app_version } => {
-                file_to_backup(file, backup, *app_version, &options).map_err(failure)?;
+                file_to_backup(file, backup, *app_version, &show_progress(bar)).map_err(failure)?;
                 let hint = "Copy it to each member, and start them all with `recover_from`.";
                 Ok(Output { hint: Some(hint.to_owned()), ..created(backup, *app_version) })
             }
             Self::BackupToSqlite { backup, file } => {
-                let app_version = backup_to_file(backup, file, &options).map_err(failure)?;
-                Ok(created(file, app_version))
+                let convert = async |dir: &Path| {
+                    let app_version = backup_to_file(dir, file, &show_progress(bar));
+                    Ok(created(file, app_version.map_err(failure)?))
+                };
+                admin.read_backup(backup, bar, convert).await
             }
         }
     }
@@ -103,8 +108,8 @@ With --app-version 3, the group skips the migrations 1 to 3 of `StoredApp::migra
 later ones. If migration 1 creates the schema that the file has, the version is 1.
 
 The file is rejected if it is corrupt, violates a foreign key, or uses the row ID
-9223372036854775807. Its virtual tables must be of FTS5 or R*Tree, and no name may start with
-`jraft_`. It is also rejected if writes to a table would fail afterwards, for example because a
+9223372036854775807. Its virtual tables must be of FTS5 or R*Tree, and only the names of a change feed
+may start with `jraft_`. It is also rejected if writes to a table would fail afterwards, for example because a
 foreign key names a dropped table, or because a default uses the local time zone. If the application
 has its own SQL functions, call `jraft_db::sqlite::file_to_backup` from Rust instead.";
 

@@ -16,6 +16,8 @@
 pub mod contract;
 #[cfg(any(feature = "rows", feature = "sqlite"))]
 mod deadline;
+#[doc(hidden)]
+pub mod describe;
 #[cfg(any(feature = "rows", feature = "sqlite"))]
 mod files;
 #[cfg(feature = "rows")]

@@ -18,5 +18,5 @@ pub use jraft_spi::Cause;
 pub use self::cli_service::{CliService, GroupResults};
 pub use self::route_table::RouteTable;
 pub use crate::command::hash_check::result::{HashCheck, StateHash};
-pub use crate::command::sql::{SqlResult, SqlTable, SqlValue};
+pub use crate::command::sql::{SqlResult, SqlStatement, SqlTable, SqlValue};
 pub use crate::explain::{Diagnosis, Record, explain, explain_no_leader, timeline};

@@ -89,6 +89,25 @@ impl CliService {
         self.run_script(&target, &SqlRequest::Write(id, script), time_limit).await
     }
 
+    /// Runs `script` like [`write_sql`](Self::write_sql), and undoes it. The result lists how many
+    /// rows [each statement](SqlResult::statements) would change.
+    ///
+    /// No other command runs meanwhile. The script fails wherever the write would.
+    ///
+    /// # Errors
+    /// Fails like `write_sql`, but never changes anything.
+    pub async fn dry_run_sql(
+        &self,
+        group: &GroupId,
+        conf: &Configuration,
+        script: &str,
+        time_limit: Duration,
+    ) -> Result<SqlResult, Rejection> {
+        let request = SqlRequest::DryRun(checked_script(script, time_limit)?);
+        let result = self.run_script(&self.target(group, conf).await, &request, time_limit).await;
+        result.map_err(without_effect)
+    }
+
     async fn target<'a>(&self, group: &'a GroupId, conf: &'a Configuration) -> Target<'a> {
         let election_timeout_ms = self.election_timeout_ms(group, conf).await;
         let retry_time = NodeOptions::scale_wait(RETRY_TIME, election_timeout_ms);

@@ -24,7 +24,6 @@ mod watch;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-#[cfg(feature = "sim")]
 pub use self::codec::without_marks;
 pub use self::handle::{AppHandle, AppProposal};
 #[cfg(feature = "sim")]

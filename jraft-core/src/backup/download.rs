@@ -98,7 +98,7 @@ impl Target {
             CliService::new(&self.runtime).election_timeout_ms(group, members).await;
         let Downloaded { mut tables, description } =
             self.download(&parts, election_timeout_ms, find_source).await?;
-        self.run_step(|disk, dir| description.store(disk, dir)).await?;
+        self.store_description(description).await?;
         Ok(tables.remove(0))
     }
 

@@ -21,13 +21,15 @@
 //! which the group's clients need fails instead. For a group without a running member, use
 //! `jraft-admin backup --from`.
 
+pub(crate) mod counted;
 mod description;
 pub(crate) mod download;
+pub(crate) mod extension;
 pub(crate) mod json;
 pub(crate) mod stopped;
 pub(crate) mod target;
 
-use std::io::{self, BufReader, Write};
+use std::io::{self, BufReader};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -35,6 +37,7 @@ use jraft_spi::Status;
 use jraft_spi::snapshot::{FileChecksum, SnapshotFile, SnapshotTable};
 use jraft_spi::storage::StorageError;
 
+use self::counted::Counted;
 pub use self::description::{BackupKind, Description, describe};
 pub use self::target::Target;
 use crate::service::Runtime;
@@ -105,7 +108,7 @@ pub async fn verify(
 }
 
 fn verify_file(input: FileStream, file: &SnapshotFile, on_bytes: &OnBytes) -> io::Result<()> {
-    let input = BufReader::with_capacity(1 << 20, Counted { inner: input, on_bytes });
+    let input = BufReader::with_capacity(1 << 20, Counted { inner: input, on_bytes: &**on_bytes });
     let (bytes, crc) = FileChecksum::from_reader(input)?;
     let problem = match file.size_and_crc {
         Some(expected) if expected == (bytes, crc) => return Ok(()),
@@ -114,26 +117,4 @@ fn verify_file(input: FileStream, file: &SnapshotFile, on_bytes: &OnBytes) -> io
         None => "cannot be verified, because SOFAJRaft records no checksums".to_owned(),
     };
     Err(io::Error::new(io::ErrorKind::InvalidData, format!("the file {problem}")))
-}
-
-/// A reader or a writer that reports its progress.
-struct Counted<'a, T> {
-    inner: T,
-    on_bytes: &'a OnBytes,
-}
-
-impl<R: io::Read> io::Read for Counted<'_, R> {
-    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        self.inner.read(buf).inspect(|len| (self.on_bytes)(*len as u64))
-    }
-}
-
-impl<W: Write> Write for Counted<'_, W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.inner.write(bytes).inspect(|len| (self.on_bytes)(*len as u64))
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.inner.flush()
-    }
 }

@@ -20,7 +20,7 @@ use jraft_spi::storage::{LogEngine, LogReader, OpenedLog, RaftMeta, Recovered, S
 use jraft_spi::{ConfigurationEntry, GroupId, HistoryId, LogId};
 
 use super::target::Part;
-use super::{BackupError, BackupKind, Counted, Description, OnBytes, Target};
+use super::{BackupError, BackupKind, Counted, Description, Target};
 use crate::app::{Store, last_entry_without_members, parse_header};
 use crate::command::initial_library_state;
 use crate::service::Location;
@@ -300,7 +300,7 @@ impl StoppedReplica {
         Position::from_bytes(&bytes).map_err(|error| io::Error::other(error.to_string()))
     }
 
-    fn write_state(&self, writer: &mut BackupWriter, on_bytes: &OnBytes) -> io::Result<()> {
+    fn write_state(&self, writer: &mut BackupWriter, on_bytes: &dyn Fn(u64)) -> io::Result<()> {
         if let Some(database) = &self.database {
             writer.start_file(DATABASE_FILE)?;
             let mut output =
@@ -329,7 +329,7 @@ impl StoppedReplica {
     }
 
     /// Writes the commands after the snapshot, unless there are none.
-    fn write_log(&self, writer: &mut BackupWriter, on_bytes: &OnBytes) -> io::Result<()> {
+    fn write_log(&self, writer: &mut BackupWriter, on_bytes: &dyn Fn(u64)) -> io::Result<()> {
         let mut is_started = self.snapshot.is_none() || self.has_file(LOG_FILE);
         if is_started {
             self.start_log_file(writer)?;
@@ -382,9 +382,9 @@ impl Target {
         let mut description = self.describe_stopped();
         description.app_version = replica.database.as_ref().map(|database| database.app_version);
         self.run(move |disk, dir| {
-            replica.write_state(&mut writer, &on_bytes)?;
+            replica.write_state(&mut writer, &*on_bytes)?;
             if !replica.is_database_only {
-                replica.write_log(&mut writer, &on_bytes)?;
+                replica.write_log(&mut writer, &*on_bytes)?;
             }
             let table = writer.finish(replica.last, name)?;
             if is_whole_backup {

@@ -7,7 +7,7 @@ use std::{fmt, io};
 
 use jraft_spi::GroupId;
 
-use super::{BackupError, OnBytes};
+use super::{BackupError, Description, OnBytes};
 use crate::service::Runtime;
 use crate::service::backup_dir::{BackupWriter, Disk, DiskLock, MACHINE_FILE, with_path};
 use crate::state_machine::is_corruption;
@@ -112,8 +112,16 @@ impl Target {
         .await
     }
 
+    /// Stores the description of the backup of one group, which must already have its table.
+    pub(crate) async fn store_description(
+        &self,
+        description: Description,
+    ) -> Result<(), BackupError> {
+        self.run_step(|disk, dir| description.store(disk, dir)).await
+    }
+
     /// Deletes what an earlier attempt has written.
-    pub(super) async fn clear(&self) -> Result<(), BackupError> {
+    pub(crate) async fn clear(&self) -> Result<(), BackupError> {
         self.run(|disk, dir| {
             for name in disk.list(dir)?.into_iter().filter(|name| name != LOCK_FILE) {
                 disk.remove_tree(&dir.join(name)).map_err(io::Error::other)?;

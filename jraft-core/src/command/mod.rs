@@ -57,6 +57,7 @@ mod library_state;
 mod load_limit;
 mod member;
 mod metadata;
+mod payload;
 mod proposal;
 #[cfg(any(test, feature = "sim"))]
 mod raw;
@@ -93,6 +94,7 @@ pub(crate) use self::load_limit::{Completed, LoadLimit};
 pub(crate) use self::member::AppInfo;
 #[cfg(feature = "wal")]
 pub(crate) use self::metadata::{app_version_of, initial_library_state, versions_in};
+pub use self::payload::{Payload, decode_payload};
 pub(crate) use self::proposal::ReplyFuture;
 #[cfg(feature = "sim")]
 pub use self::raw::RawProposal;

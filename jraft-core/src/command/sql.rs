@@ -16,6 +16,7 @@ pub(crate) const MAX_TIME_LIMIT: Duration = Duration::from_secs(3600);
 const VALUE_OVERHEAD_BYTES: usize = 9;
 /// The same for a table, without its columns and rows.
 const TABLE_OVERHEAD_BYTES: usize = 32;
+const MAX_STATEMENT_BYTES: usize = 80;
 
 /// Returns the name of the RPC. Each node of a process has its own.
 pub(crate) fn sql_rpc_name(group: &GroupId, peer: &PeerId) -> String {
@@ -31,6 +32,8 @@ pub(crate) enum SqlRequest {
     NewRequestId,
     /// The response is a [`SqlResponse`]. The script takes effect once, however often it is sent.
     Write(RequestId, Script),
+    /// The response is a [`SqlResponse`]. The script runs like a write, and is then undone.
+    DryRun(Script),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -59,10 +62,27 @@ pub struct SqlResult {
     /// The number of rows that the statements have inserted, updated or deleted. Changes by
     /// triggers and foreign keys do not count.
     pub changes: u64,
+    /// In a dry run, the first 200 statements that can change rows. Otherwise empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub statements: Vec<SqlStatement>,
+    #[serde(skip)]
+    max_statements: usize,
     #[serde(skip)]
     max_bytes: usize,
     #[serde(skip)]
     bytes: usize,
+}
+
+/// How many rows one statement of a dry run would change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SqlStatement {
+    /// Its position in the script, from 1.
+    pub number: usize,
+    /// Its first 80 bytes.
+    pub text: String,
+    /// The number of rows, counted as in [`SqlResult::changes`].
+    pub changes: u64,
 }
 
 /// The rows of one statement.
@@ -94,7 +114,41 @@ pub enum SqlValue {
 impl SqlResult {
     /// Creates an empty result, whose encoding may grow to about `max_bytes`.
     pub const fn new(max_bytes: usize) -> Self {
-        Self { tables: Vec::new(), changes: 0, max_bytes, bytes: 0 }
+        Self {
+            tables: Vec::new(),
+            changes: 0,
+            statements: Vec::new(),
+            max_statements: 0,
+            max_bytes,
+            bytes: 0,
+        }
+    }
+
+    /// Like [`new`](Self::new), for a result that lists its statements.
+    #[cfg(feature = "wal")]
+    pub(crate) fn of_dry_run(max_bytes: usize) -> Self {
+        /// Their list takes less than half of the result of a write.
+        const MAX_STATEMENTS: usize = 200;
+        Self { max_statements: MAX_STATEMENTS, ..Self::new(max_bytes) }
+    }
+
+    /// Counts the rows that the statement at position `number`, from 1, has changed.
+    ///
+    /// # Errors
+    /// Fails if the result exceeds its size limit.
+    pub fn add_changes(
+        &mut self,
+        number: usize,
+        statement: &str,
+        changes: u64,
+    ) -> Result<(), ApplyError> {
+        self.changes += changes;
+        if self.statements.len() < self.max_statements {
+            let text = &statement[..statement.floor_char_boundary(MAX_STATEMENT_BYTES)];
+            self.charge(TABLE_OVERHEAD_BYTES + 2 * VALUE_OVERHEAD_BYTES + text.len())?;
+            self.statements.push(SqlStatement { number, text: text.to_owned(), changes });
+        }
+        Ok(())
     }
 
     /// Starts the table of the next statement.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Add;
+use std::time::Duration;
 
 use jraft_consensus::{
     NodeMetrics, NodeReport, NodeStatus, PeerReport, ReplicationState, Role, TransferKind,
@@ -15,6 +16,7 @@ use jraft_spi::metrics::HistogramSnapshot;
 pub(super) struct Source {
     pub(super) report: NodeReport,
     pub(super) metrics: NodeMetrics,
+    pub(super) archive_age: Option<Duration>,
 }
 
 /// A per-node metric.
@@ -151,6 +153,12 @@ pub(super) const METRICS: &[Metric] = &[
         "database_problem",
         "1 if the database has a problem that does not stop the node, such as a stale index",
         Gauge(|node| flag(node.report.has_fault(ProblemKind::Database))),
+    )
+    .scope(Scope::Max),
+    metric(
+        "archive_age_seconds",
+        "Age of the newest state in the archive (leader only). NaN without an archiver",
+        Gauge(|node| node.archive_age.map_or(f64::NAN, |age| age.as_secs_f64())),
     )
     .scope(Scope::Max),
     metric(

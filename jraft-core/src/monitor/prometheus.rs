@@ -133,14 +133,16 @@ fn total_families(
 }
 
 fn read_node(node: &Node) -> Source {
-    Source { report: node.report(), metrics: node.group_metrics() }
+    // An archiver reports only to leaders.
+    let archive_age = node.inner().archive_age().filter(|_| node.is_leader());
+    Source { report: node.report(), metrics: node.group_metrics(), archive_age }
 }
 
 /// Returns a source for the sums of several nodes. No series is read from its report.
 fn totals(metrics: NodeMetrics) -> Source {
     let group = "totals".parse().expect("the name is valid");
     let status = NodeStatus::new(group, Endpoint::new("", 0).into());
-    Source { report: new_report(status), metrics }
+    Source { report: new_report(status), metrics, archive_age: None }
 }
 
 fn group_counts(sources: &[Labelled]) -> Family {

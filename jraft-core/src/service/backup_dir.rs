@@ -32,6 +32,12 @@ pub(crate) fn read_table(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<Snapsho
     FileSnapshotStorage::read_backup_table(disk, dir).map_err(io::Error::other)
 }
 
+/// Durably creates or replaces the table of the backup in `dir`.
+pub(crate) fn write_table(disk: &dyn Disk, dir: &Path, table: &SnapshotTable) -> io::Result<()> {
+    let bytes = encode_table(table).map_err(io::Error::other)?;
+    disk.replace_file(&dir.join(TABLE_NAME), &bytes).map_err(io::Error::other)
+}
+
 /// Returns the future that opens the database file of the backup in `dir`.
 pub(super) fn open_export(disk: Arc<dyn Disk>, dir: &Path) -> OpenExport {
     let path = dir.join(DATABASE_FILE);
@@ -107,8 +113,7 @@ impl BackupWriter {
     ) -> io::Result<SnapshotTable> {
         self.end_file()?;
         let table = SnapshotTable { last, files: std::mem::take(&mut self.files), group };
-        let bytes = encode_table(&table).map_err(io::Error::other)?;
-        self.disk.replace_file(&self.dir.join(TABLE_NAME), &bytes).map_err(io::Error::other)?;
+        write_table(&*self.disk, &self.dir, &table)?;
         Ok(table)
     }
 

@@ -104,7 +104,7 @@ pub(crate) trait HostedMachine: Send + 'static {
         if state_index > LogIndex::ZERO || has_initial_state {
             self.load_snapshot(snapshot)?;
         }
-        log.for_each_entry(|index, entries| {
+        log.for_each_batch(|index, entries| {
             if index <= state_index {
                 return Ok(());
             }

@@ -1,7 +1,7 @@
 //! The snapshot file with the entries that the other files do not include yet.
 //!
-//! Only the backup of a stopped member, or of one without a quorum, has it. Neither can apply these
-//! entries, so the node that loads the snapshot does.
+//! A backup has it if it is of a stopped member, of one without a quorum, or from an archive. None
+//! of those can apply these entries, so the node that loads the snapshot does.
 //!
 //! ```text
 //! file:  state index u64, entry...
@@ -28,31 +28,54 @@ const READ_LIMIT: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
 pub(crate) struct LogFile {
     input: FileReader,
     state_index: LogIndex,
+    /// The first entry of the next batch, if it has been read.
+    next: Option<LogEntry>,
 }
 
 impl LogFile {
     pub(crate) fn open(snapshot: &SnapshotReader) -> io::Result<Self> {
         let mut input = snapshot.open(LOG_FILE)?;
         let state_index = read_state_index(&mut input)?;
-        Ok(Self { input, state_index })
+        Ok(Self { input, state_index, next: None })
     }
 
     pub(crate) const fn state_index(&self) -> LogIndex {
         self.state_index
     }
 
-    /// Passes each entry to `apply`, with its index, as a batch of its own.
-    pub(crate) fn for_each_entry(
+    /// Returns the next entries, or none at the end. Like those that a running node applies
+    /// together, they are consecutive. All are on the same side of the state index.
+    pub(crate) fn read_batch(&mut self) -> io::Result<Vec<LogEntry>> {
+        let mut batch = Vec::from_iter(self.next.take());
+        let mut bytes = 0;
+        while let Some(entry) = read_entry(&mut self.input)? {
+            let is_full = batch.len() >= READ_LIMIT.entries || bytes >= READ_LIMIT.bytes;
+            let ends_batch = |last: &LogEntry| {
+                let index = last.id.index;
+                is_full || index == self.state_index || index.next() != entry.id.index
+            };
+            if batch.last().is_some_and(ends_batch) {
+                self.next = Some(entry);
+                break;
+            }
+            bytes += entry.data.len();
+            batch.push(entry);
+        }
+        Ok(batch)
+    }
+
+    /// Passes each batch to `apply`, with the index of its first entry.
+    pub(crate) fn for_each_batch(
         mut self,
         mut apply: impl FnMut(LogIndex, &mut Entries<'_>) -> Result<(), ApplyError>,
     ) -> Result<(), ApplyError> {
-        while let Some(entry) = read_entry(&mut self.input)? {
-            let index = entry.id.index;
-            let batch = [entry];
-            let mut slots = [Slot::default()];
+        while let batch @ [_, ..] = &self.read_batch()?[..] {
+            let (first, last) = (batch[0].id.index, batch[batch.len() - 1].id.index);
+            let mut slots: Vec<_> = batch.iter().map(|_| Slot::default()).collect();
             let mut publish = |_| {};
-            apply(index, &mut Entries::new(&batch, &mut slots, &mut publish, &|| false))
-                .map_err(|error| format!("cannot apply entry {index} of the backup: {error}"))?;
+            apply(first, &mut Entries::new(batch, &mut slots, &mut publish, &|| false)).map_err(
+                |error| format!("cannot apply entries {first} to {last} of the backup: {error}"),
+            )?;
         }
         Ok(())
     }
@@ -87,6 +110,12 @@ pub(crate) fn write_entry(output: &mut impl io::Write, entry: &LogEntry) -> io::
     output.write_all(&entry.id.term.0.to_be_bytes())?;
     output.write_all(&(entry.data.len() as u32).to_be_bytes())?;
     output.write_all(&entry.data)
+}
+
+/// Returns the size of `entry` in the file.
+#[cfg(feature = "wal")]
+pub(crate) fn entry_bytes(entry: &LogEntry) -> u64 {
+    (2 * size_of::<u64>() + size_of::<u32>() + entry.data.len()) as u64
 }
 
 pub(crate) fn read_state_index(input: &mut impl Read) -> io::Result<LogIndex> {

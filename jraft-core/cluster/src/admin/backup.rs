@@ -7,12 +7,14 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use jraft_core::GroupId;
 use jraft_core::backup::{self, Description, Target};
 use jraft_core::env::BoxFuture;
 use jraft_core::internal::{
     Downloaded, Format, OpenDatabase, Part, Replica, RuntimeExt, Sources, StoppedDirectory,
     TargetExt, newest_copy,
 };
+use jraft_core::members::Endpoint;
 use jraft_core::snapshot::{SnapshotTable, TABLE_NAME, encode_table};
 use jraft_core::storage::Disk;
 use serde::{Deserialize, Serialize};
@@ -25,7 +27,8 @@ use crate::machine::open_stopped;
 use crate::placement::{Assignment, Group, Placement, Settings};
 use crate::sync::random_id;
 
-const MANIFEST: &str = "manifest.json";
+/// The file that completes the backup of a cluster.
+pub const MANIFEST: &str = "manifest.json";
 const FORMAT: Format = Format::new("manifest of a cluster's backup", 1..=1);
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -74,7 +77,8 @@ impl Manifest {
     }
 }
 
-pub(super) fn shard_dir(shard: usize) -> String {
+/// Returns the name of the directory that has the backup of `shard`.
+pub fn shard_dir(shard: usize) -> String {
     format!("shard-{shard}")
 }
 
@@ -228,22 +232,58 @@ impl Admin {
         Ok(target.on_bytes(self.byte_counter("saved", /* total */ 0)))
     }
 
-    /// Returns the leader of each shard. Fails if one has none, so that no other is held in vain.
-    async fn leaders(&self) -> Result<Sources> {
-        let placement = self.directory.fetch().await?;
-        let leaders = self.directory.leaders();
-        let shards = (0..placement.shards.len()).map(Group::Shard);
-        let leaderless: Vec<_> = shards.filter(|shard| !leaders.contains_key(shard)).collect();
+    /// Returns the name and the leader of each shard, in the order of their numbers.
+    ///
+    /// # Errors
+    /// Fails if one has no leader or no data, so that no other is held in vain.
+    #[doc(hidden)]
+    pub async fn shard_leaders(&self) -> Result<Vec<(GroupId, Endpoint)>> {
+        let parts = parts_of(&*self.directory.fetch().await?)?;
+        let mut leaders = self.directory.leaders();
+        let shards = (0..parts.len()).map(Group::Shard);
+        let leaderless: Vec<_> =
+            shards.clone().filter(|shard| !leaders.contains_key(shard)).collect();
         ensure!(
             leaderless.is_empty(),
             Unavailable,
-            "cannot back up {}: no quorum. `--without-quorum` takes the newest running copies instead",
+            "cannot back up {}: no quorum",
             Group::describe(&leaderless)
         );
-        Ok(leaders
-            .into_iter()
-            .map(|(group, leader)| (placement.group_name(group), (leader, Replica::Leader)))
-            .collect())
+        let names = parts.into_iter().map(|part| part.group);
+        Ok(names.zip(shards.filter_map(|shard| leaders.remove(&shard))).collect())
+    }
+
+    async fn leaders(&self) -> Result<Sources> {
+        let leaders = self.shard_leaders().await.map_err(|error| match error {
+            Error::Unavailable(_) => error.map_message(|message| {
+                format!("{message}. `--without-quorum` takes the newest running copies instead")
+            }),
+            error => error,
+        })?;
+        Ok(leaders.into_iter().map(|(group, leader)| (group, (leader, Replica::Leader))).collect())
+    }
+
+    /// Rewrites the manifest of the backup in `dir`, whose shards now have `tables`.
+    ///
+    /// # Errors
+    /// Fails if the manifest cannot be read or written, or has another number of shards.
+    #[doc(hidden)]
+    pub async fn amend_manifest(
+        &self,
+        dir: PathBuf,
+        tables: &[SnapshotTable],
+        amend: impl FnOnce(&mut Description),
+    ) -> Result<BackupInfo> {
+        let file = self.local(dir.join(MANIFEST));
+        let mut manifest: Manifest = file.read_json(FORMAT).await?;
+        ensure!(tables.len() == manifest.shard_count, Storage, "the backup has other shards");
+        // An interrupted restore must not continue with another state of the cluster.
+        manifest.id = random_id(&self.directory.env, "backup");
+        manifest.shards = tables.iter().map(list_files).collect::<Result<_>>()?;
+        amend(&mut manifest.description);
+        let info = manifest.info(&manifest.shards);
+        file.write_json(manifest).await?;
+        Ok(info)
     }
 
     /// Returns the leader of each shard that can commit, and the newest replica of each other one.

@@ -11,6 +11,8 @@ mod survey;
 mod upload;
 
 pub use self::backup::BackupInfo;
+#[doc(hidden)]
+pub use self::backup::{MANIFEST, shard_dir};
 pub use self::create::InitOptions;
 pub(crate) use self::recover::has_data;
 pub use self::recover::{ForcedShard, Recovery};

@@ -15,6 +15,9 @@
 
 use std::io;
 
+use jraft_core::admin::SqlValue;
+
+use crate::describe::Write;
 use crate::files::take_field;
 
 const PUT: u8 = 1;
@@ -63,6 +66,26 @@ impl<'a> Change<'a> {
             _ => return Err(malformed()),
         })
     }
+}
+
+/// Returns the changes of a recording.
+pub(crate) fn describe(mut input: &[u8]) -> io::Result<Vec<Write>> {
+    let to_value = |field: &[u8]| {
+        let start = &field[..field.len().min(Write::MAX_VALUE_BYTES)];
+        let text = str::from_utf8(start).ok().filter(|text| !text.contains(char::is_control));
+        text.map_or_else(|| SqlValue::Blob(start.to_vec()), |text| SqlValue::Text(text.to_owned()))
+    };
+    let mut writes = Vec::new();
+    while !input.is_empty() {
+        let (text, fields) = match Change::decode(&mut input)? {
+            Change::Put { key, value } => ("put", [Some(key), Some(value)]),
+            Change::Delete { key } => ("delete", [Some(key), None]),
+            Change::Clear { start, end } => ("delete range", [Some(start), end]),
+        };
+        let values = fields.into_iter().flatten().map(to_value).collect();
+        writes.push(Write { text: text.to_owned(), values, rows: None });
+    }
+    Ok(writes)
 }
 
 fn field<'a>(input: &mut &'a [u8]) -> io::Result<&'a [u8]> {

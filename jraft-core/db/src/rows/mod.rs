@@ -110,6 +110,7 @@ use parking_lot::Mutex;
 
 use self::bad_page::unless_corrupt;
 use self::buffer::Buffer;
+pub(crate) use self::change::describe;
 use self::database::Database;
 pub(crate) use self::layout::has_files;
 use self::placement::{Placement, delete_rows};

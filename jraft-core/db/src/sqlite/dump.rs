@@ -302,20 +302,30 @@ fn import_error(error: rusqlite::Error) -> io::Error {
 pub(super) fn bind_row(statement: &mut Statement<'_>, input: &mut dyn BufRead) -> io::Result<u64> {
     let mut bytes = 0;
     for parameter in 1..=statement.parameter_count() {
-        let [tag] = read_array(input)?;
-        let field = if matches!(tag, TEXT | BLOB) { read_field(input)? } else { Vec::new() };
-        let value = match tag {
-            NULL => ValueRef::Null,
-            INTEGER => ValueRef::Integer(i64::from_be_bytes(read_array(input)?)),
-            REAL => ValueRef::Real(f64::from_be_bytes(read_array(input)?)),
-            TEXT => ValueRef::Text(&field),
-            BLOB => ValueRef::Blob(&field),
-            _ => return Err(io::Error::other(format!("unknown type of value: {tag}"))),
-        };
-        statement.raw_bind_parameter(parameter, bindable(value)).map_err(io_error)?;
-        bytes += field.len() as u64;
+        read_value(input, |value| {
+            bytes += value.as_bytes().map_or(0, |field| field.len() as u64);
+            statement.raw_bind_parameter(parameter, bindable(value)).map_err(io_error)
+        })?;
     }
     Ok(bytes)
+}
+
+/// Reads the next value, and passes it to `consume`.
+#[inline]
+pub(super) fn read_value<T>(
+    input: &mut dyn BufRead,
+    consume: impl FnOnce(ValueRef<'_>) -> io::Result<T>,
+) -> io::Result<T> {
+    let [tag] = read_array(input)?;
+    let field = if matches!(tag, TEXT | BLOB) { read_field(input)? } else { Vec::new() };
+    consume(match tag {
+        NULL => ValueRef::Null,
+        INTEGER => ValueRef::Integer(i64::from_be_bytes(read_array(input)?)),
+        REAL => ValueRef::Real(f64::from_be_bytes(read_array(input)?)),
+        TEXT => ValueRef::Text(&field),
+        BLOB => ValueRef::Blob(&field),
+        _ => return Err(io::Error::other(format!("unknown type of value: {tag}"))),
+    })
 }
 
 /// Computes the virtual columns of all rows, as an import does.

@@ -1,16 +1,19 @@
 //! Converts an ordinary SQLite file to the backup of a group, and a backup to such a file.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::fmt;
-use std::fs;
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::path::Path;
+use std::sync::Arc;
+use std::{fmt, fs, thread};
 
-use jraft_core::internal::platform::{open_dir, private_file};
-use jraft_core::store::Backup;
+use jraft_core::internal::Counted;
+use jraft_core::internal::platform::{open_dir, private_dir, private_file};
+use jraft_core::store::{Backup, Location, Store};
 use jraft_sqlite_vfs::{Fsyncs, Vfs, with_suffix};
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension};
 
+use super::Sqlite;
 use super::connection::check_sqlite_version;
 use super::dump;
 use super::errors::describe_violation;
@@ -23,6 +26,8 @@ use super::virtual_tables::{MODULES, VirtualTable};
 const BUFFER_BYTES: usize = 128 << 10;
 /// The suffix of a file that [`backup_to_file`] has not completed.
 const PARTIAL_SUFFIX: &str = ".partial";
+/// The suffix of the directory in which [`backup_to_file`] replays a log.
+const REPLAY_SUFFIX: &str = ".replay";
 
 type Prepare = dyn Fn(&Connection) -> rusqlite::Result<()> + Send + Sync;
 type OnProgress = dyn Fn(u64, u64) + Send + Sync;
@@ -30,7 +35,7 @@ type OnProgress = dyn Fn(u64, u64) + Send + Sync;
 /// The optional callbacks of [`file_to_backup`] and [`backup_to_file`]. By default there are none.
 #[derive(Default)]
 pub struct FileOptions {
-    prepare: Option<Box<Prepare>>,
+    prepare: Option<Arc<Prepare>>,
     on_progress: Option<Box<OnProgress>>,
 }
 
@@ -44,7 +49,7 @@ impl FileOptions {
         mut self,
         prepare: impl Fn(&Connection) -> rusqlite::Result<()> + Send + Sync + 'static,
     ) -> Self {
-        self.prepare = Some(Box::new(prepare));
+        self.prepare = Some(Arc::new(prepare));
         self
     }
 
@@ -105,7 +110,8 @@ impl fmt::Debug for FileOptions {
 ///   key names a dropped table, or because a default or a trigger uses the local time zone;
 /// - has a virtual table other than of FTS5 or R*Tree;
 /// - uses the row ID 2⁶³ − 1, after which SQLite chooses row IDs at random;
-/// - has a table or another object whose name starts with `jraft_`;
+/// - has a table or another object whose name starts with `jraft_`, other than those of a
+///   [change feed](super::feed);
 /// - needs a function or a collation that [`FileOptions::prepare`] does not add.
 ///
 /// An error leaves no new directory. A crash may leave one, which a restore rejects.
@@ -142,6 +148,9 @@ pub fn file_to_backup(
 /// the schema and all rows with their row IDs, and none of the library's own data. Memory use does
 /// not depend on the size of the backup.
 ///
+/// If the backup has a log, as one from an archive does, its writes are replayed in the directory
+/// `<file>.replay`. That needs room for a second copy of the database.
+///
 /// # Errors
 /// Fails if `file` or a journal of that name exists, and on an I/O error. Also fails if the backup:
 ///
@@ -149,8 +158,8 @@ pub fn file_to_backup(
 /// - was saved by another store, by an `App` or by a `StateMachine`;
 /// - needs a function or a collation that [`FileOptions::prepare`] does not add.
 ///
-/// The file gets its name only once it is complete. A crash may leave `<file>.partial`, which must
-/// be deleted before the next attempt.
+/// The file gets its name only once it is complete. A crash may leave `<file>.partial` and
+/// `<file>.replay`, which must be deleted before the next attempt.
 pub fn backup_to_file(
     backup: impl AsRef<Path>,
     file: impl AsRef<Path>,
@@ -184,8 +193,8 @@ fn export_file(file: &Path, output: &mut dyn Write, options: &FileOptions) -> io
 
     let size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
     let total: i64 = db.query_row(size, [], |row| row.get(0)).map_err(sql_error)?;
-    let output = Progress::new(output, total.cast_unsigned(), options);
-    let mut output = BufWriter::with_capacity(BUFFER_BYTES, output);
+    let on_bytes = &progress(total.cast_unsigned(), options);
+    let mut output = BufWriter::with_capacity(BUFFER_BYTES, Counted { inner: output, on_bytes });
     dump::export(&db, &mut output)?;
     output.flush()
 }
@@ -200,7 +209,8 @@ fn schema_problem(db: &Connection) -> rusqlite::Result<Option<String>> {
             )));
         }
     }
-    let reserved_names = "SELECT name FROM sqlite_schema WHERE lower(name) GLOB 'jraft_*'";
+    let reserved_names = "SELECT name FROM sqlite_schema
+        WHERE lower(name) GLOB 'jraft_*' AND name NOT GLOB 'jraft_feed*'";
     Ok(first_text(db, reserved_names)?.map(|name| {
         format!(
             "the name {name} is reserved for the library: rename that object. If the file is the \
@@ -256,7 +266,7 @@ fn first_text(db: &Connection, query: &str) -> rusqlite::Result<Option<String>> 
 
 fn create_file(backup: &Path, file: &Path, options: &FileOptions) -> io::Result<u32> {
     // SQLite would apply the journal of an earlier database to the new file, and corrupt it.
-    for suffix in ["", "-wal", "-journal", PARTIAL_SUFFIX] {
+    for suffix in ["", "-wal", "-journal", PARTIAL_SUFFIX, REPLAY_SUFFIX] {
         let path = with_suffix(file, suffix);
         if path.symlink_metadata().is_ok() {
             let message = format!("{} already exists", path.display());
@@ -269,7 +279,11 @@ fn create_file(backup: &Path, file: &Path, options: &FileOptions) -> io::Result<
     let handle = private_file().create_new(true).open(&partial).map_err(|error| {
         io::Error::new(error.kind(), format!("cannot create {}: {error}", partial.display()))
     })?;
-    let result = import_backup(&backup, &partial, options)
+    let result = match backup.log_bytes() {
+        0 => copy_export(&backup, &partial, options),
+        _ => replay_log(&backup, &with_suffix(file, REPLAY_SUFFIX), &partial, options),
+    };
+    let result = result
         .and_then(|()| handle.sync_all())
         // Unlike a rename, a link does not replace a file that was created meanwhile.
         .and_then(|()| fs::hard_link(&partial, file));
@@ -279,15 +293,61 @@ fn create_file(backup: &Path, file: &Path, options: &FileOptions) -> io::Result<
     Ok(backup.version())
 }
 
-fn import_backup(backup: &Backup, file: &Path, options: &FileOptions) -> io::Result<()> {
+fn copy_export(backup: &Backup, file: &Path, options: &FileOptions) -> io::Result<()> {
+    let on_bytes = &progress(backup.export_bytes(), options);
+    let input = Counted { inner: backup.open_export()?, on_bytes };
+    import(&mut BufReader::with_capacity(BUFFER_BYTES, input), file, options)
+}
+
+/// Loads `backup` into a store in the new directory `dir`, and copies that to `file`. Only a store
+/// gives the statements the time and the random numbers that they had.
+fn replay_log(backup: &Backup, dir: &Path, file: &Path, options: &FileOptions) -> io::Result<()> {
+    let replay = || {
+        let location = Location::new(dir, "replay".parse().expect("the name is valid"));
+        let prepare = options.prepare.clone();
+        let prepare = move |db: &Connection| prepare.as_ref().map_or(Ok(()), |add| add(db));
+        let store = Sqlite::open_with(&location, prepare)?;
+        let on_bytes = &progress(2 * backup.export_bytes() + backup.log_bytes(), options);
+        backup.load_into(&store, on_bytes)?;
+        copy_store(&store, file, options, on_bytes)
+    };
+    private_dir().create(dir)?;
+    let result = replay();
+    let removal = fs::remove_dir_all(dir);
+    result.and(removal)
+}
+
+fn copy_store(
+    store: &Sqlite,
+    file: &Path,
+    options: &FileOptions,
+    on_bytes: &dyn Fn(u64),
+) -> io::Result<()> {
+    let view = store.view()?;
+    let (input, output) = io::pipe()?;
+    thread::scope(|scope| {
+        let export = scope.spawn(move || {
+            let mut output = BufWriter::with_capacity(BUFFER_BYTES, output);
+            Sqlite::export(&view, &mut output).and_then(|()| output.flush())
+        });
+        let mut input = BufReader::with_capacity(BUFFER_BYTES, Counted { inner: input, on_bytes });
+        let result = import(&mut input, file, options);
+        drop(input);
+        match export.join().expect("an export does not panic") {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => result.and(Err(error)),
+            exported => exported.and(result),
+        }
+    })
+}
+
+fn import(input: &mut dyn BufRead, file: &Path, options: &FileOptions) -> io::Result<()> {
     check_sqlite_version()?;
     let vfs = Vfs::for_new_file(file, Fsyncs::default(), /* has_checksums */ false)?;
     let open = |file: &Path, flags| vfs.connect(file, flags);
     let db = options.connect(file, OpenFlags::SQLITE_OPEN_READ_WRITE, open)?;
     // The file is discarded after any failure, and persisted once at the end.
     db.execute_batch("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF").map_err(sql_error)?;
-    let input = Progress::new(backup.open_export()?, backup.export_bytes(), options);
-    dump::import(&db, &mut BufReader::with_capacity(BUFFER_BYTES, input))?;
+    dump::import(&db, input)?;
     extensions::record(&db, &BTreeSet::new()).map_err(sql_error)?;
     db.close().map_err(|(_, error)| sql_error(error))
 }
@@ -314,43 +374,13 @@ fn conversion_error(source: &Path, target: &str, error: &io::Error) -> io::Error
     io::Error::new(error.kind(), message)
 }
 
-/// A reader or writer that reports how many bytes have passed through it.
-struct Progress<'a, T> {
-    stream: T,
-    bytes: u64,
-    total: u64,
-    options: &'a FileOptions,
-}
-
-impl<'a, T> Progress<'a, T> {
-    const fn new(stream: T, total: u64, options: &'a FileOptions) -> Self {
-        Self { stream, bytes: 0, total, options }
-    }
-
-    fn advance(&mut self, len: usize) {
-        self.bytes += len as u64;
-        if let Some(on_progress) = &self.options.on_progress {
-            on_progress(self.bytes, self.total.max(self.bytes));
+/// Returns a function that adds up the bytes of a conversion, and reports them.
+fn progress(total: u64, options: &FileOptions) -> impl Fn(u64) {
+    let sum = Cell::new(0);
+    move |bytes| {
+        sum.update(|sum| sum + bytes);
+        if let Some(on_progress) = &options.on_progress {
+            on_progress(sum.get(), total.max(sum.get()));
         }
-    }
-}
-
-impl<T: Read> Read for Progress<'_, T> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let len = self.stream.read(buffer)?;
-        self.advance(len);
-        Ok(len)
-    }
-}
-
-impl<T: Write> Write for Progress<'_, T> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let len = self.stream.write(bytes)?;
-        self.advance(len);
-        Ok(len)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.stream.flush()
     }
 }

@@ -256,6 +256,7 @@ use self::errors::{corruption, is_corruption, retry_if_transient};
 pub use self::files::{FileOptions, backup_to_file, file_to_backup};
 pub use self::query::Query;
 use self::recording::OtherValues;
+pub(crate) use self::recording::describe;
 pub use self::statement::{MappedRows, Rows, Statement};
 pub use self::transaction::Transaction;
 pub use self::view::View;

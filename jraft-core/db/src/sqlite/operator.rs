@@ -37,7 +37,7 @@ pub(super) fn query(view: &View, script: &str, result: &mut SqlResult) -> Result
     const WRITES: &str = "it writes, which needs `--write`";
     // The library limits the time of a query.
     let take_timeout = || None;
-    for_each_statement(script, take_timeout, |text| {
+    for_each_statement(script, take_timeout, |_, text| {
         if sql::starts_with_any_of(text, &["analyze"]) {
             return Err(WRITES.into());
         }
@@ -64,7 +64,7 @@ pub(super) fn write(
     for_each_statement(
         script,
         || take_timeout(db),
-        |text| {
+        |number, text| {
             let starts_with = |start: &&str| sql::starts_with(text, start);
             match Directive::parse(text) {
                 Some(Directive::ForeignKeys(true)) if !has_suspended_keys => Ok(()),
@@ -75,7 +75,7 @@ pub(super) fn write(
                 }
                 _ if SKIPPED_STATEMENTS.iter().any(starts_with) => Ok(()),
                 _ if SCHEMA_INSERTIONS.iter().any(starts_with) => Err(VIRTUAL_TABLE.into()),
-                _ => run_statement(db, text, result),
+                _ => run_statement(db, number, text, result),
             }
         },
     )?;
@@ -107,7 +107,12 @@ fn check_transactions(script: &str) -> Result<(), String> {
     ))
 }
 
-fn run_statement(db: &Transaction, text: &str, result: &mut SqlResult) -> Result<(), ApplyError> {
+fn run_statement(
+    db: &Transaction,
+    number: usize,
+    text: &str,
+    result: &mut SqlResult,
+) -> Result<(), ApplyError> {
     let mut statement = db.prepare(text)?;
     let columns = statement.column_names();
     if !columns.is_empty() {
@@ -120,7 +125,7 @@ fn run_statement(db: &Transaction, text: &str, result: &mut SqlResult) -> Result
     }
     drop(rows);
     if changes_rows {
-        result.changes += db.changes();
+        result.add_changes(number, text.trim_end(), db.changes())?;
     }
     Ok(())
 }
@@ -146,11 +151,11 @@ fn describe_timeout(limit: Duration, place: &str) -> ApplyError {
     format!("it exceeded the time limit of {limit:?} (`--time-limit`) in {place}").into()
 }
 
-/// Calls `run` for each statement, and adds its number and text to an error.
+/// Calls `run` with the number and the text of each statement, and adds both to an error.
 fn for_each_statement(
     script: &str,
     take_timeout: impl Fn() -> Option<Duration>,
-    mut run: impl FnMut(&str) -> Result<(), ApplyError>,
+    mut run: impl FnMut(usize, &str) -> Result<(), ApplyError>,
 ) -> Result<(), ApplyError> {
     if sql::trim_start(script).is_empty() {
         return Err("the script has no statement".into());
@@ -167,7 +172,7 @@ fn for_each_statement(
             Some(Directive::Rollback) => Err("it undoes the whole script".into()),
             _ if text.starts_with('.') => Err(DOT_COMMAND.into()),
             _ if sql::starts_with_any_of(text, &["vacuum"]) => Err(VACUUM.into()),
-            _ => check_characters(text).and_then(|()| run(text)),
+            _ => check_characters(text).and_then(|()| run(number, text)),
         };
         result.map_err(|error| {
             let place = format!("statement {number}, `{:.200}`", text.trim_end());

@@ -41,8 +41,10 @@ use super::divergence::{failed, other_outcome};
 use super::dump;
 use super::errors::io_error;
 use super::functions::{CallValues, Inputs};
-use super::sql::Directive;
+use super::operator::to_sql_value;
+use super::sql::{self, Directive};
 use super::writer::{Outcome, Writer};
+use crate::describe::Write;
 use crate::files::{read_array, take_field, write_field};
 
 const FORMATS: internal::Format = internal::Format::new("recording of SQLite", 1..=2);
@@ -267,31 +269,15 @@ fn decode_and_execute(
     if input.is_empty() {
         return Ok(());
     }
-    let [format, flags] = read_array(&mut input)?;
-    let format = Format::decode(format)?;
-    if flags & !format.known_flags() != 0 {
-        return Err(malformed(&format!("the flags {flags} are unknown")));
-    }
-    let time = if flags & HAS_TIME == 0 { 0 } else { u64::from_be_bytes(read_array(&mut input)?) };
-    let seed = if flags & HAS_SEED == 0 { 0 } else { u128::from_be_bytes(read_array(&mut input)?) };
-    let fencing_token = (flags & HAS_FENCING_TOKEN != 0).then(|| read_array(&mut input));
-    let fencing_token = fencing_token.transpose()?.map(u64::from_be_bytes);
-    let kind = if flags & IS_MIGRATION == 0 { CallKind::Command } else { CallKind::Migration };
-    writer.needs_key_triggers.set(flags & HAS_KEY_TRIGGERS != 0);
-    let values = CallValues { format, time: GroupTime(time), seed, fencing_token };
+    let Header { kind, has_key_triggers, values } = Header::read(&mut input)?;
+    writer.needs_key_triggers.set(has_key_triggers);
     writer.start_call(kind, values).map_err(io_error)?;
 
-    let mut replay = Replay {
-        writer,
-        other_values,
-        input,
-        kind,
-        statements: Vec::new(),
-        last_statement: "",
-        open_savepoints: 0,
-    };
-    while !replay.input.is_empty() {
-        replay.step()?;
+    let steps = Steps { input, statements: Vec::new() };
+    let mut replay =
+        Replay { writer, other_values, steps, kind, last_statement: "", open_savepoints: 0 };
+    while let Some(step) = replay.steps.read()? {
+        replay.step(step)?;
     }
     if replay.open_savepoints > 0 {
         return Err(malformed("a savepoint is not closed"));
@@ -303,90 +289,73 @@ fn decode_and_execute(
     Ok(())
 }
 
-struct Replay<'a> {
-    writer: &'a Writer,
-    input: &'a [u8],
+/// What precedes the steps of a recording.
+struct Header {
     kind: CallKind,
-    other_values: OtherValues,
-    /// The SQL of the writes so far, by number.
-    statements: Vec<&'a str>,
-    /// The SQL of the last write.
-    last_statement: &'a str,
-    open_savepoints: usize,
+    has_key_triggers: bool,
+    values: CallValues,
 }
 
-impl<'a> Replay<'a> {
-    fn step(&mut self) -> io::Result<()> {
-        let writer = self.writer;
-        let [tag] = read_array(&mut self.input)?;
-        match tag {
+impl Header {
+    fn read(input: &mut &[u8]) -> io::Result<Self> {
+        let [format, flags] = read_array(input)?;
+        let format = Format::decode(format)?;
+        if flags & !format.known_flags() != 0 {
+            return Err(malformed(&format!("the flags {flags} are unknown")));
+        }
+        let time = if flags & HAS_TIME == 0 { 0 } else { u64::from_be_bytes(read_array(input)?) };
+        let seed = if flags & HAS_SEED == 0 { 0 } else { u128::from_be_bytes(read_array(input)?) };
+        let fencing_token = (flags & HAS_FENCING_TOKEN != 0).then(|| read_array(input));
+        let fencing_token = fencing_token.transpose()?.map(u64::from_be_bytes);
+        Ok(Self {
+            kind: if flags & IS_MIGRATION == 0 { CallKind::Command } else { CallKind::Migration },
+            has_key_triggers: flags & HAS_KEY_TRIGGERS != 0,
+            values: CallValues { format, time: GroupTime(time), seed, fencing_token },
+        })
+    }
+}
+
+enum Step<'a> {
+    /// The values and the outcome of this statement follow.
+    Write(&'a str),
+    Savepoint,
+    Rollback,
+    Setting(&'a str),
+    ForeignKeys(bool),
+    Statistics(&'a str),
+    Extensions(&'a str),
+}
+
+/// Decodes the steps of a recording.
+struct Steps<'a> {
+    input: &'a [u8],
+    /// The SQL of the writes so far, by number.
+    statements: Vec<&'a str>,
+}
+
+impl<'a> Steps<'a> {
+    /// Returns `None` at the end.
+    fn read(&mut self) -> io::Result<Option<Step<'a>>> {
+        let Some(&tag) = self.input.split_off_first() else { return Ok(None) };
+        Ok(Some(match tag {
             WRITE => {
                 let sql = self.read_text()?;
                 self.statements.push(sql);
-                self.write(sql)
+                Step::Write(sql)
             }
             REPEATED_WRITE => {
                 let number = u32::from_be_bytes(read_array(&mut self.input)?);
                 let sql = self.statements.get(number as usize).copied();
-                self.write(sql.ok_or_else(|| malformed("a statement is unknown"))?)
+                Step::Write(sql.ok_or_else(|| malformed("a statement is unknown"))?)
             }
-            SAVEPOINT => {
-                self.open_savepoints += 1;
-                writer.control("SAVEPOINT jraft_inner").map_err(io_error)
-            }
-            ROLLBACK if self.open_savepoints > 0 => {
-                self.open_savepoints -= 1;
-                self.flush()?;
-                writer.roll_back_to("jraft_inner").map_err(io_error)?;
-                writer.control("RELEASE jraft_inner").map_err(io_error)
-            }
-            SETTING if self.kind == CallKind::Migration => {
-                let Some(Directive::Setting(sql)) = Directive::parse(self.read_text()?) else {
-                    return Err(malformed("a setting is unknown"));
-                };
-                writer.change_setting(&sql).map_err(io_error)
-            }
-            FOREIGN_KEYS if self.kind == CallKind::Migration => {
-                let [is_enforced] = read_array(&mut self.input)?;
-                writer.set_foreign_keys(is_enforced != 0).map_err(io_error)
-            }
-            STATISTICS => writer.set_statistics(self.read_text()?).map_err(io_error),
-            EXTENSIONS if self.kind == CallKind::Migration => {
-                let keys = self.read_text()?.split_terminator('\0').map(str::to_owned).collect();
-                writer.record_extensions(&keys).map_err(io_error)
-            }
-            _ => Err(malformed(&format!("a step of type {tag} is unexpected"))),
-        }
-    }
-
-    /// Completes the last write, which can still fail in a virtual table.
-    fn flush(&self) -> io::Result<()> {
-        self.writer.flush().map_err(|error| failed(self.writer, self.last_statement, error))
-    }
-
-    fn write(&mut self, sql: &'a str) -> io::Result<()> {
-        let writer = self.writer;
-        self.last_statement = sql;
-        let mut statement = writer.db.prepare_cached(sql).map_err(|e| failed(writer, sql, e))?;
-        dump::bind_row(&mut statement, &mut self.input)?;
-        let expected = self.read_outcome()?;
-
-        let mut rows = statement.raw_query();
-        let result = writer.run_write(sql, &mut rows, expected.digest.is_some());
-        let result = result.and_then(|()| skip_rows(&mut rows));
-        match writer.end_write(&result).map_err(|error| failed(writer, sql, error))? {
-            Some(actual) if actual == expected => Ok(()),
-            Some(actual)
-                if self.other_values == OtherValues::Keep
-                    && expected == (Outcome { digest: expected.digest, ..actual }) =>
-            {
-                Ok(())
-            }
-            Some(actual) if actual.is_success || !expected.is_success => {
-                Err(other_outcome(sql, expected, actual))
-            }
-            _ => Err(failed(writer, sql, result.expect_err("only a failure has such an outcome"))),
-        }
+            SAVEPOINT => Step::Savepoint,
+            ROLLBACK => Step::Rollback,
+            SETTING => Step::Setting(self.read_text()?),
+            FOREIGN_KEYS => Step::ForeignKeys(read_array(&mut self.input)? != [0]),
+            STATISTICS => Step::Statistics(self.read_text()?),
+            EXTENSIONS => Step::Extensions(self.read_text()?),
+            _ => return Err(malformed(&format!("a step of type {tag} is unexpected"))),
+        }))
     }
 
     fn read_outcome(&mut self) -> io::Result<Outcome> {
@@ -404,6 +373,108 @@ impl<'a> Replay<'a> {
     fn read_text(&mut self) -> io::Result<&'a str> {
         let field = take_field(&mut self.input).ok_or(io::ErrorKind::UnexpectedEof)?;
         str::from_utf8(field).map_err(io::Error::other)
+    }
+}
+
+/// Returns the statements of a recording that have succeeded, and were not rolled back.
+pub(crate) fn describe(mut input: &[u8]) -> io::Result<Vec<Write>> {
+    Header::read(&mut input)?;
+    let mut steps = Steps { input, statements: Vec::new() };
+    let mut writes = Vec::new();
+    let mut savepoints = Vec::new();
+    while let Some(step) = steps.read()? {
+        match step {
+            Step::Write(text) => {
+                let copy = |value: ValueRef<'_>| Ok(to_sql_value(value, Write::MAX_VALUE_BYTES));
+                let parameters = 0..sql::parameter_count(text);
+                let values = parameters.map(|_| dump::read_value(&mut steps.input, copy));
+                let values = values.collect::<io::Result<_>>()?;
+                let outcome = steps.read_outcome()?;
+                let rows = (!sql::changes_schema(text)).then_some(outcome.changes.into());
+                // `OR FAIL` keeps the rows before the one that has failed.
+                if outcome.is_success || outcome.changes > 0 {
+                    writes.push(Write { text: text.trim().to_owned(), values, rows });
+                }
+            }
+            Step::Savepoint => savepoints.push(writes.len()),
+            Step::Rollback => writes.truncate(savepoints.pop().unwrap_or_default()),
+            _ => {}
+        }
+    }
+    Ok(writes)
+}
+
+struct Replay<'a> {
+    writer: &'a Writer,
+    steps: Steps<'a>,
+    kind: CallKind,
+    other_values: OtherValues,
+    /// The SQL of the last write.
+    last_statement: &'a str,
+    open_savepoints: usize,
+}
+
+impl<'a> Replay<'a> {
+    fn step(&mut self, step: Step<'a>) -> io::Result<()> {
+        let writer = self.writer;
+        match step {
+            Step::Write(sql) => self.write(sql),
+            Step::Savepoint => {
+                self.open_savepoints += 1;
+                writer.control("SAVEPOINT jraft_inner").map_err(io_error)
+            }
+            Step::Rollback if self.open_savepoints > 0 => {
+                self.open_savepoints -= 1;
+                self.flush()?;
+                writer.roll_back_to("jraft_inner").map_err(io_error)?;
+                writer.control("RELEASE jraft_inner").map_err(io_error)
+            }
+            Step::Setting(sql) if self.kind == CallKind::Migration => {
+                let Some(Directive::Setting(sql)) = Directive::parse(sql) else {
+                    return Err(malformed("a setting is unknown"));
+                };
+                writer.change_setting(&sql).map_err(io_error)
+            }
+            Step::ForeignKeys(is_enforced) if self.kind == CallKind::Migration => {
+                writer.set_foreign_keys(is_enforced).map_err(io_error)
+            }
+            Step::Statistics(json) => writer.set_statistics(json).map_err(io_error),
+            Step::Extensions(keys) if self.kind == CallKind::Migration => {
+                let keys = keys.split_terminator('\0').map(str::to_owned).collect();
+                writer.record_extensions(&keys).map_err(io_error)
+            }
+            _ => Err(malformed("a step is unexpected")),
+        }
+    }
+
+    /// Completes the last write, which can still fail in a virtual table.
+    fn flush(&self) -> io::Result<()> {
+        self.writer.flush().map_err(|error| failed(self.writer, self.last_statement, error))
+    }
+
+    fn write(&mut self, sql: &'a str) -> io::Result<()> {
+        let writer = self.writer;
+        self.last_statement = sql;
+        let mut statement = writer.db.prepare_cached(sql).map_err(|e| failed(writer, sql, e))?;
+        dump::bind_row(&mut statement, &mut self.steps.input)?;
+        let expected = self.steps.read_outcome()?;
+
+        let mut rows = statement.raw_query();
+        let result = writer.run_write(sql, &mut rows, expected.digest.is_some());
+        let result = result.and_then(|()| skip_rows(&mut rows));
+        match writer.end_write(&result).map_err(|error| failed(writer, sql, error))? {
+            Some(actual) if actual == expected => Ok(()),
+            Some(actual)
+                if self.other_values == OtherValues::Keep
+                    && expected == (Outcome { digest: expected.digest, ..actual }) =>
+            {
+                Ok(())
+            }
+            Some(actual) if actual.is_success || !expected.is_success => {
+                Err(other_outcome(sql, expected, actual))
+            }
+            _ => Err(failed(writer, sql, result.expect_err("only a failure has such an outcome"))),
+        }
     }
 }
 

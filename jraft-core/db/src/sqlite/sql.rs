@@ -2,6 +2,8 @@
 //!
 //! This is not a parser. What it does not recognize goes to SQLite, and so to the authorizer.
 
+use std::collections::BTreeSet;
+
 /// The settings that a migration may change. They are restored at its end.
 pub(super) const CONNECTION_SETTINGS: [&str; 4] =
     ["defer_foreign_keys", "ignore_check_constraints", "legacy_alter_table", "recursive_triggers"];
@@ -145,6 +147,27 @@ pub(super) fn trim_start(sql: &str) -> &str {
         rest = skip_whitespace_and_comments(after);
     }
     rest
+}
+
+/// Returns the [number of parameters](https://sqlite.org/lang_expr.html#parameters) of a statement
+/// that cannot be prepared, because there is no database.
+pub(super) fn parameter_count(statement: &str) -> usize {
+    let mut count = 0;
+    let mut names = BTreeSet::new();
+    let mut tokens = Tokens(statement);
+    while let Some(token) = tokens.next() {
+        match token {
+            "?" => {
+                let digits = tokens.0.split(|character: char| !character.is_ascii_digit()).next();
+                let number = digits.and_then(|digits| digits.parse().ok());
+                count = count.max(number.unwrap_or(count + 1));
+            }
+            ":" | "@" | "#" => count += usize::from(names.insert((token, tokens.next()))),
+            _ if token.starts_with('$') => count += usize::from(names.insert((token, None))),
+            _ => {}
+        }
+    }
+    count
 }
 
 pub(super) fn has_more_tokens_than(sql: &str, count: usize) -> bool {

@@ -56,7 +56,6 @@ pub(crate) fn decode_without_serialize<T: DeserializeOwned>(bytes: &[u8]) -> Res
 }
 
 /// Returns the MessagePack of an encoded value, in which every `Some(None)` is a `None`.
-#[cfg(feature = "sim")]
 pub fn without_marks(bytes: &[u8]) -> &[u8] {
     Encoded::parse(bytes).body
 }

@@ -31,7 +31,6 @@ mod writer;
 pub(super) use self::command::decode_committed;
 #[cfg(feature = "sim")]
 pub(super) use self::command::decode_without_serialize;
-#[cfg(feature = "sim")]
 pub use self::command::without_marks;
 pub(crate) use self::command::{InvalidCommand, decode, encode_command_into, requirements_of};
 #[cfg(test)]

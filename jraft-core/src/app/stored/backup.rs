@@ -1,21 +1,26 @@
 //! Creates and reads the backup of a `StoredApp` without a node.
 
-use std::io::{self, Write};
+use std::io::{self, BufReader, Write};
 use std::path::Path;
 
 use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, Term};
 
-use crate::command::{app_version_of, initial_library_state};
+use super::Store;
+use super::database::header;
+use crate::backup::counted::Counted;
+use crate::command::{Payload, app_version_of, decode_payload, initial_library_state};
 use crate::service::backup_dir::{self, BackupWriter};
-use crate::state_machine::DATABASE_FILE;
-use crate::state_machine::log_file::LOG_FILE;
-use crate::state_machine::{FileReader, LIBRARY_STATE_FILE, SnapshotReader};
+use crate::state_machine::log_file::{self, LOG_FILE, LogFile};
+use crate::state_machine::{
+    DATABASE_FILE, FileReader, LIBRARY_STATE_FILE, Position, SnapshotReader,
+};
 
+const BUFFER_BYTES: usize = 128 << 10;
 /// A snapshot must list a member. A restore replaces it with the initial configuration.
 const PLACEHOLDER_MEMBER: &str = "imported.invalid:1";
 
 /// The backup of a [`StoredApp`](crate::StoredApp): a snapshot directory that holds the
-/// [export](super::Store::export) of its database, and its application version.
+/// [export](Store::export) of its database, and its application version.
 ///
 /// A store uses this type to convert between backups and the files of its database, as
 /// `jraft_db::sqlite::file_to_backup` and `backup_to_file` do. All methods block.
@@ -24,6 +29,7 @@ pub struct Backup {
     snapshot: SnapshotReader,
     version: u32,
     export_bytes: u64,
+    log_bytes: u64,
 }
 
 /// Returns the last entry of a backup whose members are unknown. A restore replaces them anyway.
@@ -37,7 +43,7 @@ impl Backup {
     /// [`recover_from`](crate::RaftGroupBuilder::recover_from).
     ///
     /// `export` writes the data to a buffered writer, in the format of
-    /// [`Store::export`](super::Store::export). `version` is the last
+    /// [`Store::export`]. `version` is the last
     /// [migration](crate::StoredApp::migrate) that this data includes.
     ///
     /// # Errors
@@ -81,20 +87,25 @@ impl Backup {
     /// Fails if the backup is incomplete or corrupt, or was not saved by a `StoredApp`.
     pub fn open(dir: &Path) -> io::Result<Self> {
         let files = backup_dir::open(dir)?;
-        let export = files.table().find(DATABASE_FILE);
-        let Some((export_bytes, _)) = export.and_then(|file| file.size_and_crc) else {
+        let bytes_of = |name| Some(files.table().find(name)?.size_and_crc?.0);
+        let log_bytes = bytes_of(LOG_FILE).unwrap_or(0);
+        let Some(export_bytes) = bytes_of(DATABASE_FILE) else {
             let message = "the backup holds no database: it is of an `App` or a `StateMachine`";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         };
         let snapshot = SnapshotReader::new(files);
-        if snapshot.has_file(LOG_FILE) {
-            let message = "the backup is of a member that did not shut down cleanly, so a part of \
-                           it is a log: restore it into a new group, and back up that group";
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
-        }
-        let version =
+        let mut version =
             app_version_of(&snapshot).map_err(|error| io::Error::other(error.to_string()))?;
-        Ok(Self { snapshot, version, export_bytes })
+        let backup = Self { snapshot, version, export_bytes, log_bytes };
+        backup.for_each_batch(|payloads, _| {
+            for payload in payloads {
+                if let Payload::Versions { versions, .. } = payload {
+                    version = version.max(versions.app_version);
+                }
+            }
+            Ok(())
+        })?;
+        Ok(Self { version, ..backup })
     }
 
     /// Returns the application version, which is the last migration that the data includes.
@@ -107,11 +118,60 @@ impl Backup {
         self.export_bytes
     }
 
-    /// Opens the export, which is the input for [`Store::import`](super::Store::import).
+    /// Returns the size in bytes of the log that follows the export, or 0 if there is none.
+    ///
+    /// A backup from an archive has one, and so may that of stopped members or without a quorum.
+    pub const fn log_bytes(&self) -> u64 {
+        self.log_bytes
+    }
+
+    /// Imports the export into the empty `store`, and replays the log. Calls `on_bytes` with the
+    /// number of bytes of either that were read since its last call.
     ///
     /// # Errors
-    /// Fails on an I/O error.
+    /// Fails on an I/O error, and if the backup is of another type of store.
+    pub fn load_into<S: Store>(&self, store: &S, on_bytes: &dyn Fn(u64)) -> io::Result<()> {
+        let export = Counted { inner: self.snapshot.open(DATABASE_FILE)?, on_bytes };
+        store.import(&mut BufReader::with_capacity(BUFFER_BYTES, export))?;
+        self.for_each_batch(|payloads, bytes| {
+            let transaction = store.begin()?;
+            for recording in payloads.iter().flat_map(Payload::recordings) {
+                store.replay_as_reference(&transaction, recording)?;
+            }
+            on_bytes(bytes);
+            store.commit(transaction, &header(self.version, Position::NONE))
+        })
+    }
+
+    /// Passes the entries that the export lacks to `visit`, with their size in the file.
+    fn for_each_batch(
+        &self,
+        mut visit: impl FnMut(&[Payload], u64) -> io::Result<()>,
+    ) -> io::Result<()> {
+        if !self.snapshot.has_file(LOG_FILE) {
+            return Ok(());
+        }
+        let mut log = LogFile::open(&self.snapshot)?;
+        while let batch @ [first, ..] = &log.read_batch()?[..] {
+            if first.id.index > log.state_index() {
+                let payloads = batch.iter().map(|entry| decode_payload(&entry.data));
+                let payloads = payloads.collect::<Result<Vec<_>, _>>().map_err(io::Error::other)?;
+                visit(&payloads, batch.iter().map(log_file::entry_bytes).sum())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens the export, which is the input for [`Store::import`].
+    ///
+    /// # Errors
+    /// Fails on an I/O error. Also fails if the backup has a [log](Self::log_bytes), because the
+    /// export then lacks writes: use [`load_into`](Self::load_into).
     pub fn open_export(&self) -> io::Result<FileReader> {
+        if self.snapshot.has_file(LOG_FILE) {
+            let message = "a part of the backup is a log, which only a store can replay";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+        }
         self.snapshot.open(DATABASE_FILE)
     }
 }

@@ -340,7 +340,7 @@ pub(crate) fn parse_header(mut header: &[u8]) -> Result<(u32, Position), ApplyEr
     Ok((version, Position::from_bytes(header)?))
 }
 
-fn header(version: u32, position: Position) -> Vec<u8> {
+pub(super) fn header(version: u32, position: Position) -> Vec<u8> {
     [&[FORMAT.newest()][..], &version.to_be_bytes(), &position.to_bytes()].concat()
 }
 

@@ -254,6 +254,10 @@ impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
         }
         Ok(match result {
+            // The transaction has these writes, but the log will not.
+            Ok(reply) if SqlCommand::decode(command).is_some_and(|sql| sql.is_dry_run) => {
+                Evaluation { reply, ends_round: true, ..Evaluation::default() }
+            }
             Ok(reply) => Evaluation { writes, reply, ..Evaluation::default() },
             // The command is not at fault, so a retry may succeed.
             Err(Failure { message, is_before_command: true, .. }) => {

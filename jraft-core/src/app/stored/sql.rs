@@ -29,6 +29,9 @@ use crate::state_machine::ApplyError;
 /// The first byte of an encoded [`SqlCommand`]. It starts no MessagePack value, so no command of an
 /// application or of its clients can have it.
 const PREFIX: u8 = 0xc1;
+/// Precedes the script of a dry run. It is not UTF-8, so a leader that knows no dry runs fails to
+/// decode the command.
+const DRY_RUN: u8 = 0xff;
 /// An operator may need to delete rows while the disks are almost full.
 const REQUIREMENTS: Requirements = Requirements::version(1);
 /// The name of an operator's queries and writes in the metrics.
@@ -36,10 +39,12 @@ pub(super) const SQL_CALL_NAME: CallName = CallName::Text("jraft-admin sql");
 /// The part of a message that is kept for what surrounds a result.
 const RESPONSE_OVERHEAD_BYTES: usize = 1 << 10;
 
-/// An operator's write: [`PREFIX`], the time limit in milliseconds as u64, and the script.
+/// An operator's write: [`PREFIX`], the time limit in milliseconds as u64, [`DRY_RUN`] if it is
+/// one, and the script.
 pub(super) struct SqlCommand<'a> {
     script: &'a str,
     pub(super) time_limit: Duration,
+    pub(super) is_dry_run: bool,
 }
 
 impl<'a> SqlCommand<'a> {
@@ -47,12 +52,19 @@ impl<'a> SqlCommand<'a> {
     pub(super) fn decode(command: &'a [u8]) -> Option<Self> {
         let mut rest = command.strip_prefix(&[PREFIX])?;
         let time_limit = Duration::from_millis(rest.try_get_u64().ok()?);
-        Some(Self { script: str::from_utf8(rest).ok()?, time_limit })
+        let dry_script = rest.strip_prefix(&[DRY_RUN]);
+        let script = str::from_utf8(dry_script.unwrap_or(rest)).ok()?;
+        Some(Self { script, time_limit, is_dry_run: dry_script.is_some() })
+    }
+
+    fn new(script: &'a Script, is_dry_run: bool) -> Self {
+        Self { script: &script.text, time_limit: script.time_limit.min(MAX_TIME_LIMIT), is_dry_run }
     }
 
     fn encode_into(&self, bytes: &mut Vec<u8>) {
         bytes.push(PREFIX);
         bytes.extend((self.time_limit.as_millis() as u64).to_be_bytes());
+        bytes.extend(self.is_dry_run.then_some(DRY_RUN));
         bytes.extend(self.script.as_bytes());
     }
 
@@ -61,7 +73,8 @@ impl<'a> SqlCommand<'a> {
         transaction: &S::Transaction,
     ) -> Result<SqlResult, ApplyError> {
         // A retry gets the result only if the group has stored it.
-        let mut result = SqlResult::new(MAX_REPLY_LEN - RESPONSE_OVERHEAD_BYTES);
+        let new_result = if self.is_dry_run { SqlResult::of_dry_run } else { SqlResult::new };
+        let mut result = new_result(MAX_REPLY_LEN - RESPONSE_OVERHEAD_BYTES);
         S::write_sql(transaction, self.script, &mut result)?;
         Ok(result)
     }
@@ -98,13 +111,19 @@ async fn respond<A: StoredApp>(
     match decode(&request.body)? {
         SqlRequest::Query(script) => encode(&name, &query(&handle, script).await?),
         SqlRequest::NewRequestId => encode(&name, &handle.new_request_id()),
+        SqlRequest::DryRun(script) => {
+            let command = SqlCommand::new(&script, /* is_dry_run */ true);
+            let (response, _) = submit(&handle, /* id */ None, &command).await;
+            encode(&name, &response?)
+        }
         SqlRequest::Write(id, script) => {
             let log = &node.inner().env.log;
             let sender = describe_sender(&request);
             let bytes = script.text.len();
             slog::warn!(log, "{sender} writes with SQL, as request {id} of {bytes} bytes");
 
-            let (response, index) = write(&handle, id, &script).await;
+            let command = SqlCommand::new(&script, /* is_dry_run */ false);
+            let (response, index) = submit(&handle, Some(id), &command).await;
             let outcome = describe(&response);
             let place = index.map(|index| format!(", at log index {index}")).unwrap_or_default();
             slog::warn!(log, "the SQL of request {id} from {sender} {outcome}{place}");
@@ -135,16 +154,15 @@ async fn query<A: StoredApp>(
 }
 
 /// Returns the response, and the index of the entry if the script has one.
-async fn write<A: StoredApp>(
+async fn submit<A: StoredApp>(
     handle: &StoredHandle<A>,
-    id: RequestId,
-    script: &Script,
+    id: Option<RequestId>,
+    command: &SqlCommand<'_>,
 ) -> (Result<SqlResponse, Status>, Option<LogIndex>) {
-    let mut command = envelope_header(Some(RequestKey::Id(id)));
-    let time_limit = script.time_limit.min(MAX_TIME_LIMIT);
-    SqlCommand { script: &script.text, time_limit }.encode_into(&mut command);
+    let mut bytes = envelope_header(id.map(RequestKey::Id));
+    command.encode_into(&mut bytes);
 
-    let applied = handle.raw().submit_encoded(Some(id), command, REQUIREMENTS).await;
+    let applied = handle.raw().submit_encoded(id, bytes, REQUIREMENTS).await;
     let index = applied.as_ref().ok().map(|applied| applied.index);
     let response = match applied.and_then(|applied| decode_reply(&applied.reply, applied.index)) {
         Ok(result) => Ok(SqlResponse::Succeeded(result)),
@@ -172,7 +190,8 @@ mod tests {
     #[test]
     fn operator_command_decodes_as_no_command_of_an_application() {
         let mut bytes = Vec::new();
-        SqlCommand { script: "DROP TABLE t", time_limit: MAX_TIME_LIMIT }.encode_into(&mut bytes);
+        let script = Script { text: "DROP TABLE t".to_owned(), time_limit: MAX_TIME_LIMIT };
+        SqlCommand::new(&script, /* is_dry_run */ false).encode_into(&mut bytes);
         assert_eq!(SqlCommand::decode(&bytes).unwrap().script, "DROP TABLE t");
         assert!(crate::app::codec::decode::<serde_json::Value>(&bytes).is_err());
         assert!(decode_reply::<serde::de::IgnoredAny>(&bytes, LogIndex(1)).is_err());

@@ -183,12 +183,13 @@ impl HostedMachine for StoredHost {
         self.history_id = snapshot.members().history_id;
         let state_index = log.state_index();
         self.is_restoring = true;
-        let result = log.for_each_entry(|index, entries| {
-            let entry = entries.remaining();
-            if index <= state_index {
-                self.record_next(entry, entries)?;
-            } else {
-                self.replay_next(entry, entries)?;
+        let result = log.for_each_batch(|index, entries| {
+            while let remaining @ [_, ..] = entries.remaining() {
+                if index <= state_index {
+                    self.record_next(remaining, entries)?;
+                } else {
+                    self.replay_next(remaining, entries)?;
+                }
             }
             self.library.finish_batch(
                 entries,

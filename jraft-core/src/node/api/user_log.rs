@@ -108,7 +108,7 @@ impl Node {
 impl NodeImpl {
     /// Returns at least one applied entry. Checks memory first, because a leader can apply an entry
     /// before it has persisted its own copy.
-    async fn applied_entries(
+    pub(crate) async fn applied_entries(
         &self,
         from: LogIndex,
         limit: ReadLimit,

@@ -26,6 +26,8 @@ pub(crate) struct ActivityMeter {
     /// The older and the newer mark.
     marks: Mutex<Option<[Mark; 2]>>,
     last_backup_at: Mutex<Option<MonoTime>>,
+    /// When an archiver has last stated the age of its archive, and that age.
+    archive_age: Mutex<Option<(MonoTime, Duration)>>,
 }
 
 impl ActivityMeter {
@@ -65,6 +67,17 @@ impl NodeImpl {
     /// Records that a backup has read all of this node's state.
     pub(crate) fn record_backup(&self) {
         *self.metrics.activity.last_backup_at.lock() = Some(self.env.clock.now());
+    }
+
+    /// Records the `age` of the newest state that an archiver can restore.
+    pub(crate) fn record_archive(&self, age: Duration) {
+        *self.metrics.activity.archive_age.lock() = Some((self.env.clock.now(), age));
+    }
+
+    /// Returns that age as of now, if an archiver has ever stated it.
+    pub(crate) fn archive_age(&self) -> Option<Duration> {
+        let (recorded_at, age) = (*self.metrics.activity.archive_age.lock())?;
+        Some(age.saturating_add(self.env.clock.now().since(recorded_at)))
     }
 
     pub(in crate::node) fn activity(&self) -> Activity {

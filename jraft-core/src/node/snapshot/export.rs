@@ -9,7 +9,7 @@ use jraft_consensus::effect::{Responder, SnapshotResponder};
 use jraft_consensus::event::Event;
 use jraft_spi::env::{BoxFuture, SpawnTarget, ready};
 use jraft_spi::snapshot::SnapshotFiles;
-use jraft_spi::{ConfigurationEntry, LogIndex, RaftError, Status, Term};
+use jraft_spi::{ConfigurationEntry, LogId, LogIndex, RaftError, Status, Term};
 use tokio::sync::oneshot;
 
 use super::served::ServedSnapshot;
@@ -134,8 +134,15 @@ impl Node {
         (elapsed >= MAX_CAPTURE_WAIT).then(|| format!("{activity} has not ended for {seconds} s"))
     }
 
-    /// Holds commands back for at most `time`, and captures the state that includes all others.
-    /// Returns the term of the hold. `jraft_consensus::admission::hold` describes the protocol.
+    /// Holds commands back for at most `time`. Returns the last entry, once that is committed.
+    /// `jraft_consensus::admission::hold` describes the protocol.
+    pub(crate) async fn hold(&self, backup_id: u64, time: Duration) -> Result<LogId, Status> {
+        let (sender, receiver) = oneshot::channel();
+        self.inner().inbox.send(Input::Hold(backup_id, time, SnapshotResponder(sender)));
+        receiver.await.map_err(|_| shutdown_status())?
+    }
+
+    /// Starts a [hold](Self::hold), and captures the state at its entry. Returns that entry's term.
     ///
     /// The hold only fixes which entries the capture includes. It need not last while a slow state
     /// machine applies them, or encodes its state.
@@ -146,9 +153,7 @@ impl Node {
         spills: &Spills,
     ) -> Result<(Term, Arc<Export>), Status> {
         let node = self.inner();
-        let (sender, receiver) = oneshot::channel();
-        node.inbox.send(Input::Hold(backup_id, time, SnapshotResponder(sender)));
-        let last = receiver.await.map_err(|_| shutdown_status())??;
+        let last = self.hold(backup_id, time).await?;
         Ok((last.term, node.export(node.capture(last.index), Recipient::Backup, spills)?))
     }
 

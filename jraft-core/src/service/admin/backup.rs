@@ -246,10 +246,7 @@ impl Session {
     async fn confirm_one(&self, node: &Node) -> Result<(), Status> {
         let term = self.groups.lock().get(node.group()).ok_or_else(session_ended)?.term;
         let Some(term) = term else { return Ok(()) };
-        node.release_hold(self.id).await.map_err(|error| in_group(node, &error))?;
-        // If a quorum still follows this term, no later leader has committed anything either.
-        node.read_index().await.map_err(|error| in_group(node, error.status()))?;
-        if node.status().term == term { Ok(()) } else { Err(not_leader(node.group())) }
+        confirm_hold(node, self.id, term).await
     }
 
     async fn read(self: Arc<Self>, group: GroupId, offset: u64) -> Result<Bytes, Status> {
@@ -282,14 +279,23 @@ impl Session {
     }
 }
 
+/// Ends the hold `id`, which `node` has begun in `term`. Succeeds if the group has committed no
+/// command since that hold has responded.
+pub(super) async fn confirm_hold(node: &Node, id: u64, term: Term) -> Result<(), Status> {
+    node.release_hold(id).await.map_err(|error| in_group(node, &error))?;
+    // If a quorum still follows this term, no later leader has committed anything either.
+    node.read_index().await.map_err(|error| in_group(node, error.status()))?;
+    if node.status().term == term { Ok(()) } else { Err(not_leader(node.group())) }
+}
+
 fn session_ended() -> Status {
     Status::new(RaftError::ENOENT, "the process has restarted, or the backup has timed out")
 }
 
-fn not_leader(group: &GroupId) -> Status {
+pub(super) fn not_leader(group: &GroupId) -> Status {
     Status::new(RaftError::EAGAIN, format!("the leader of {group} has changed"))
 }
 
-fn in_group(node: &Node, error: &Status) -> Status {
+pub(super) fn in_group(node: &Node, error: &Status) -> Status {
     Status::new(RaftError::EAGAIN, format!("{}: {}", node.group(), error.message()))
 }

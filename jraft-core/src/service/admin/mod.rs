@@ -1,5 +1,5 @@
 //! The admin RPCs that SOFAJRaft does not have. They return the reports of a port's nodes, the
-//! records of a node's flight recorder, and the snapshots for a backup.
+//! records of a node's flight recorder, the snapshots for a backup, and the entries for an archive.
 //!
 //! They are sent like application requests (`UserRequest`), which every transport supports.
 //! Requests and responses are MessagePack with named fields, so later versions can add fields. The
@@ -8,6 +8,7 @@
 //! The module `balance` decides which leaderships to transfer, for the admin client and the
 //! runtime.
 
+pub(crate) mod archive;
 pub(crate) mod backup;
 pub(crate) mod balance;
 pub(crate) mod codec;

@@ -12,6 +12,7 @@ use jraft_spi::stats::PortStats;
 use tokio::sync::Mutex;
 
 use crate::node::{Node, NodeManager};
+use crate::service::admin::archive::ArchiveProcessor;
 use crate::service::admin::backup::BackupProcessor;
 use crate::service::admin::records::RecordsProcessor;
 use crate::service::admin::reports::{PortNodes, ReadProcess};
@@ -141,8 +142,9 @@ impl Listeners {
         let nodes = Arc::new(PortNodes::new(Arc::clone(&self.read_process)));
         let records = RecordsProcessor(Arc::clone(&self.manager));
         let backups = BackupProcessor::new(Arc::clone(&self.manager));
-        let admin: [Arc<dyn UserProcessor>; 3] =
-            [Arc::new(records), Arc::new(backups), Arc::clone(&nodes) as _];
+        let archives = ArchiveProcessor(Arc::clone(&self.manager));
+        let admin: [Arc<dyn UserProcessor>; 4] =
+            [Arc::new(records), Arc::new(backups), Arc::new(archives), Arc::clone(&nodes) as _];
         let seeds = seeds::processors::processors(&self.manager);
         registry.add(&[&admin, &seeds[..], processors].concat()).map_err(duplicate_error)?;
         {

@@ -21,4 +21,5 @@ mod trust;
 
 pub use files::{PlaintextPolicy, TlsError, TlsFiles};
 pub use net::{PortKind, TlsNet};
+pub use provider::install_tls_provider;
 pub use secret::{Role, Secrets};

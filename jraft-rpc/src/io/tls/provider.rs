@@ -28,3 +28,13 @@ pub(super) fn provider() -> Result<(CryptoProvider, &'static str), TlsError> {
     }
     Err(TlsError::UnsupportedCpu)
 }
+
+/// Makes the provider that of the process, for a program's other users of rustls.
+///
+/// # Errors
+/// Returns [`TlsError::UnsupportedCpu`] if the provider cannot run on this CPU.
+pub fn install_tls_provider() -> Result<(), TlsError> {
+    // This fails only if the process has one already.
+    drop(provider()?.0.install_default());
+    Ok(())
+}

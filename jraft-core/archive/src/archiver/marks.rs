@@ -1,0 +1,61 @@
+//! Takes a mark at regular intervals.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::retry::Retry;
+use super::{End, Progress, Session};
+use crate::source::Survey;
+use crate::time::Time;
+
+const GROUP_INTERVAL: Duration = Duration::from_secs(1);
+/// The mark of a cluster holds its commands back for a moment.
+const CLUSTER_INTERVAL: Duration = Duration::from_secs(10);
+/// The most marks that wait for the archive. Beyond that, the oldest are lost, but no entries.
+const MAX_WAITING_MARKS: usize = 3600;
+
+impl Session<'_> {
+    /// Returns once a mark does not continue the earlier ones.
+    pub(super) async fn take_marks(&self, random: &mut (dyn FnMut() -> u64 + Send)) -> End {
+        let source = &self.archiver.source;
+        let interval = if source.is_cluster() { CLUSTER_INTERVAL } else { GROUP_INTERVAL };
+        let mut retry = Retry::new(self.archiver, "take a mark", interval);
+        let mut pause = self.env.sleep(interval);
+        loop {
+            pause.await;
+            pause = self.env.sleep(interval);
+            let earlier = self.survey();
+            let age = Time::now(&self.env).distance(self.progress.borrow().restorable_until);
+            let result = if retry.is_failing() {
+                source.discover(Some(&earlier), random(), age).await
+            } else {
+                source.survey_again(&earlier, random(), age).await
+            };
+            match result {
+                Ok(survey) if survey.histories() != earlier.histories() => return End::NewHistory,
+                Ok(survey) if !survey.mark.can_follow(&earlier.mark.last) => return End::Diverged,
+                Ok(survey) => {
+                    retry.on_success();
+                    self.progress.send_modify(|progress| progress.add_mark(survey));
+                }
+                Err(error) => {
+                    retry.after(&error).await;
+                    // The holds of two archivers must not collide again.
+                    pause = self.env.sleep(Duration::from_millis(random() % 200));
+                }
+            }
+        }
+    }
+}
+
+impl Progress {
+    fn add_mark(&mut self, mut survey: Survey) {
+        survey.mark.absorb(&self.survey.mark);
+        self.marks.pop_back_if(|earlier| earlier.last == survey.mark.last);
+        if self.marks.len() == MAX_WAITING_MARKS {
+            self.marks.pop_front();
+        }
+        self.marks.push_back(survey.mark.clone());
+        self.survey = Arc::new(survey);
+    }
+}
