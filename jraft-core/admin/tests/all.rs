@@ -10,6 +10,8 @@
 
 mod addresses;
 mod all_groups;
+#[cfg(all(feature = "object-store", feature = "sqlite"))]
+mod archive;
 mod one_group;
 #[cfg(feature = "sqlite")]
 mod secret;

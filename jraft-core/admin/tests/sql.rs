@@ -125,3 +125,40 @@ fn script_gives_the_same_result_however_it_was_saved() {
     }
     block_on(member.shutdown()).unwrap();
 }
+
+#[test]
+fn dry_run_counts_the_rows_of_each_statement_and_changes_nothing() {
+    let world = World::with_tcp();
+    let dir = tempfile::tempdir().unwrap();
+    let [me] = world.addresses();
+    let builder = RaftGroupService::builder("notes", &*me).initial_conf(&*me).data_dir(dir.path());
+    let runtime = world.runtime().build().unwrap();
+    let member = block_on(builder.runtime(&runtime).start_stored(Notes)).unwrap();
+    block_on(member.handle().propose(())).unwrap();
+    let run = |arguments: &[&str]| {
+        let output =
+            process::run(admin_command().args([&me, "-g", "notes", "sql"]).args(arguments));
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let dry_run = |script: &str| run(&["--write", "--dry-run", script]);
+    let setup = "INSERT INTO notes VALUES(1, 'a'), (2, 'b');
+                 CREATE TABLE tags(note REFERENCES notes DEFERRABLE INITIALLY DEFERRED)";
+    assert_eq!(run(&["--write", setup]), "changed 2 rows\n");
+
+    let script = "INSERT INTO notes VALUES(3, 'c'); CREATE TABLE other(a);
+                  DELETE\n FROM notes WHERE id > 1; SELECT count(*) AS n FROM notes";
+    let expected = "n\n1\n(1 row)\n\nNUMBER  ROWS  STATEMENT\n     \
+                    1     1  INSERT INTO notes VALUES(3, 'c');\n     \
+                    3     2  DELETE FROM notes WHERE id > 1;\n\n\
+                    would change 3 rows; nothing changed\n";
+    assert_eq!([dry_run(script), dry_run(script)], [expected; 2]);
+    let many = dry_run(&"INSERT INTO notes(text) VALUES('a');".repeat(2000));
+    assert!(many.contains("1800  (the later statements)\n\nwould change 2000 rows"), "{many}");
+    assert!(dry_run("INSERT INTO tags VALUES(9)").contains("FOREIGN KEY"));
+    assert!(run(&["--dry-run", "DELETE FROM notes"]).contains("--write"));
+
+    assert_eq!(run(&["SELECT group_concat(id) AS ids FROM notes"]), "ids\n1,2\n(1 row)\n");
+    assert!(run(&["--write", script]).ends_with("changed 3 rows\n"));
+    assert_eq!(run(&["SELECT group_concat(id) AS ids FROM notes"]), "ids\n1\n(1 row)\n");
+    block_on(member.shutdown()).unwrap();
+}

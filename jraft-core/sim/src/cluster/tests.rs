@@ -1,6 +1,7 @@
 //! Runs clusters whose shards record each write.
 
 mod addresses;
+mod archives;
 mod automation;
 mod backups;
 mod more_shards;

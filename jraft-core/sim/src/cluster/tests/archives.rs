@@ -1,0 +1,142 @@
+//! Restores marks of an archive that was written under faults.
+
+use jraft_archive::{Archive, Archiver, Goal, Source, StorePath, Time};
+use jraft_core::env::Env;
+use jraft_core::{Configuration, LogIndex};
+use object_store::memory::InMemory as Bucket;
+
+use super::super::world::seeds;
+use super::*;
+
+/// One write of a client. Each client writes its value to one shard after the other.
+struct Write {
+    shard: usize,
+    value: u64,
+    begun_at: Time,
+    /// The time, and the entry.
+    acknowledged: Option<(Time, LogId)>,
+}
+
+#[derive(Default)]
+struct Record {
+    /// The operator's, whose clock the archiver has too. `None` while no client may write.
+    env: Option<Env>,
+    writes: Vec<Write>,
+}
+
+async fn write_chain(cluster: ClusterClient<Ledger>, value: u64, record: Arc<Mutex<Record>>) {
+    for shard in cluster.shards() {
+        let Some(env) = record.lock().env.clone() else { return };
+        let position = {
+            let writes = &mut record.lock().writes;
+            let begun_at = Time::now(&env);
+            writes.push(Write { shard: shard.number(), value, begun_at, acknowledged: None });
+            writes.len() - 1
+        };
+        let Ok(id) = shard.propose(value).await else { return };
+        record.lock().writes[position].acknowledged = Some((Time::now(&env), id));
+    }
+}
+
+/// Archives the cluster for a minute of faults, and until it has recovered from them.
+fn archive_under_faults(world: &mut World<Ledger>) -> Check<Archive> {
+    let runtime = world.operator();
+    let root = StorePath::new(Arc::new(Bucket::new()), "", "bucket").unwrap();
+    let opener = runtime.clone();
+    let open = async move {
+        Archive::open_or_create(&opener, root, /* group */ None).await
+    };
+    let archive = world.block_on(open)?.unwrap();
+    let seeds: Configuration = seeds(&world.members).parse().unwrap();
+    let archiver = Archiver {
+        archive: archive.clone(),
+        source: Source::new(&runtime, seeds, /* group */ None),
+        keep: Duration::from_secs(3600),
+        work_dir: "/work".into(),
+        log: runtime.env().log,
+    };
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    let run = async move { archiver.run(async { _ = stopped.await }).await.unwrap() };
+    runtime.env().spawn_on_loop("archiver", run);
+
+    world.sleep_ms(15_000, 15_000)?;
+    world.inject_faults();
+    world.sleep_ms(60_000, 60_000)?;
+    world.end_faults();
+    world.sleep_ms(30_000, 30_000)?;
+    drop(stop);
+    Ok(archive)
+}
+
+fn extract(
+    world: &mut World<Ledger>,
+    archive: &Archive,
+    goal: Goal,
+    dir: &str,
+) -> Check<jraft_archive::Extracted> {
+    let (archive, dir) = (archive.clone(), std::path::PathBuf::from(dir));
+    let extract = async move {
+        archive.extract(archive.catalog().await?, goal, None, &dir, &|_, _| {}).await
+    };
+    Ok(world.block_on(extract)?.unwrap())
+}
+
+fn restore_random_mark(world: &mut World<Ledger>, archive: &Archive, record: &Record) -> Check {
+    let lister = archive.clone();
+    let periods = world.block_on(async move { lister.catalog().await })?.unwrap().periods();
+    let period = world.rng.choose(&periods);
+    let time = Time(period.from.0 + world.rng.below(period.until.0 - period.from.0 + 1));
+    let dir = format!("/extracted-{}", world.now().as_millis());
+    let extracted = extract(world, archive, Goal::Until(time), &dir)?;
+    assert!(extracted.lacks_from <= time);
+    world.replace_cluster(&dir)?;
+
+    let mut values = Vec::new();
+    for shard in world.client().shards() {
+        let query = |world: &mut World<Ledger>| {
+            let shard = shard.clone();
+            world.block_on(async move { shard.query(()).await })
+        };
+        values.push(world.eventually("progress: query", 60, query)?);
+    }
+    assert!(values.is_sorted_by(BTreeSet::is_superset), "{extracted:?} is not one instant");
+    for write in &record.writes {
+        let is_restored = values[write.shard].contains(&write.value);
+        assert!(!is_restored || write.begun_at < extracted.lacks_from);
+        if let Some((time, _)) = write.acknowledged {
+            assert!(is_restored || Some(time) >= extracted.has_until);
+        }
+    }
+    Ok(())
+}
+
+fn run_seed(seed: u64) {
+    let record = Arc::new(Mutex::new(Record::default()));
+    let recorded = Arc::clone(&record);
+    let sim = ClusterSim::<Ledger>::new(move |cluster, mut rng| {
+        write_chain(cluster, rng.below(u64::MAX), Arc::clone(&recorded))
+    });
+    sim.run_script(seed, move |world| {
+        world.create(3, 3)?;
+        record.lock().env = Some(world.operator().env());
+        let archive = archive_under_faults(world)?;
+        record.lock().env = None;
+        world.sleep_ms(20_000, 20_000)?;
+        let record = std::mem::take(&mut *record.lock());
+        assert!(record.writes.len() > 100);
+
+        let is_of_last_shard = |write: &&Write| write.shard == 2;
+        let entries =
+            record.writes.iter().filter(is_of_last_shard).filter_map(|write| write.acknowledged);
+        let entries: Vec<_> = entries.collect();
+        let (_, id) = entries[entries.len() / 2];
+        let shard = extract(world, &archive, Goal::Before(2, id.index), "/shard")?;
+        assert_eq!(shard.last, [LogIndex(id.index.0 - 1)]);
+        (0..2).try_for_each(|_| restore_random_mark(world, &archive, &record))
+    });
+}
+
+#[test]
+fn marks_are_one_instant_that_the_record_allows() {
+    crate::settings::seeds().unwrap_or(1..2).for_each(run_seed);
+}
