@@ -199,6 +199,7 @@ fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
         CliService::check_hash(cli, group, conf);
         CliService::query_sql(cli, group, conf, "", Duration::ZERO);
         CliService::write_sql(cli, group, conf, "", Duration::ZERO);
+        CliService::dry_run_sql(cli, group, conf, "", Duration::ZERO);
         CliService::snapshot(cli, group, peer);
         CliService::init(cli, group, conf);
         CliService::init_members(cli, group, conf, 1);

@@ -8,7 +8,7 @@ use jraft_core::backup::Target;
 use jraft_core::memory::Network;
 use jraft_core::{ApplyContext, ApplyError, RaftGroupService, StoredApp, block_on};
 use jraft_db::sqlite::feed::{self, Change, Cursor, FeedError, Keep, Page};
-use jraft_db::sqlite::{Sqlite, Transaction};
+use jraft_db::sqlite::{FileOptions, Sqlite, Transaction, backup_to_file, file_to_backup};
 use jraft_test_support::files::member_dir;
 use tempfile::tempdir;
 
@@ -107,11 +107,17 @@ fn cursor_after_backup_expires_in_restore() {
     let lost = end(&original);
     original.stop();
 
-    let restored = Service::start(single(dir.path().join("b")).recover_from(&backup), Orders::<1>);
-    assert!(matches!(next(&restored, lost), Err(FeedError::Expired(_))));
-    // The feed now has a change with the same number, and even the same row.
-    add_order(&restored);
-    add_order(&restored);
-    assert!(matches!(next(&restored, lost), Err(FeedError::Expired(_))));
-    assert_eq!(inserted_id(&next(&restored, in_backup).unwrap()), 2);
+    let [file, converted] = ["file", "converted"].map(|name| dir.path().join(name));
+    backup_to_file(&backup, &file, &FileOptions::default()).unwrap();
+    file_to_backup(&file, &converted, /* version */ 1, &FileOptions::default()).unwrap();
+    for backup in [backup, converted] {
+        let builder = single(backup.with_extension("data")).recover_from(&backup);
+        let restored = Service::start(builder, Orders::<1>);
+        assert!(matches!(next(&restored, lost), Err(FeedError::Expired(_))));
+        // The feed now has a change with the same number, and even the same row.
+        add_order(&restored);
+        add_order(&restored);
+        assert!(matches!(next(&restored, lost), Err(FeedError::Expired(_))));
+        assert_eq!(inserted_id(&next(&restored, in_backup).unwrap()), 2);
+    }
 }

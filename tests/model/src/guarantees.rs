@@ -2,9 +2,9 @@
 //! users.
 //!
 //! The checks do not rely on the protocol's own means. They compare entries by their authors and
-//! histories by their origins, and read no history ID. Only one is about incarnations.
+//! histories by their origins. Only one is about history IDs, and one about incarnations.
 
-use crate::log::{Address, Addresses, Conf, Writes};
+use crate::log::{Address, Addresses, Conf, Log, Writes};
 use crate::member::{Candidacy, Member};
 use crate::state::{Leadership, LeadershipId, State};
 
@@ -27,6 +27,9 @@ pub enum Guarantee {
     KeepsReference,
     /// The voters of a leader have distinct directories, even if members move or are copied.
     OneVoterPerDirectory,
+    /// A history ID and an index name one committed entry, whichever member has it and whenever.
+    /// An archive relies on that to join the entries of different members.
+    HistoryIdNamesEntries,
 }
 
 /// An event after which the guarantees may not hold. The tests show a violation for each.
@@ -78,6 +81,7 @@ impl State {
             (Guarantee::NoLostDatabase, self.keeps_database()),
             (Guarantee::KeepsReference, self.keeps_reference()),
             (Guarantee::OneVoterPerDirectory, self.has_one_voter_per_directory()),
+            (Guarantee::HistoryIdNamesEntries, self.history_ids_name_entries()),
         ];
         checks.into_iter().find_map(|(guarantee, holds)| (!holds).then_some(guarantee))
     }
@@ -169,6 +173,18 @@ impl State {
             conf.voters.iter().all(|voter| !self.shares_directory(conf, voter, conf.voters))
         };
         self.moved.is_empty() || self.leaders().all(|leader| are_distinct(self.conf(leader)))
+    }
+
+    fn history_ids_name_entries(&self) -> bool {
+        let members = self.members.iter().map(|member| (&member.disk.log, member.committed));
+        let leaders = self.leaderships.iter().map(|past| (&past.log, past.committed));
+        // A member serves an archiver under the ID in the last configuration of its log.
+        let id_of = |log: &Log| log.last_conf().history.current;
+        members.chain(leaders).filter(|(log, _)| id_of(log) != 0).all(|(log, committed)| {
+            let mut same_id =
+                self.leaderships.iter().filter(|past| past.history.current == id_of(log));
+            same_id.all(|past| log.shared_length(&past.log) >= committed.min(past.committed))
+        })
     }
 
     /// Returns the pairs of leaderships of one history, in the order of their terms.

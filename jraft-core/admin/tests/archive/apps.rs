@@ -116,7 +116,7 @@ fn read_sqlite(db: &sqlite::View) -> Numbers {
 }
 
 fn read_rows(db: &rows::View) -> Numbers {
-    db.iter().map(|row| str::from_utf8(&row.unwrap().0).unwrap().parse().unwrap()).collect()
+    db.prefix("").map(|row| str::from_utf8(&row.unwrap().0).unwrap().parse().unwrap()).collect()
 }
 
 macro_rules! member {
@@ -153,7 +153,10 @@ fn of_machine(service: RaftGroupService, machine: Machine) -> Member {
     Member {
         node: service.node().clone(),
         add: Box::new(move |add| {
-            writer.propose(serde_json::to_vec(&add).unwrap()).map(|result| result.is_ok()).boxed()
+            writer
+                .propose::<()>(serde_json::to_vec(&add).unwrap())
+                .map(|result| result.is_ok())
+                .boxed()
         }),
         read: Box::new(move || {
             let machine = machine.clone();

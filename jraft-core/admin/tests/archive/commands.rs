@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use jraft_core::{RaftGroupService, block_on};
 use jraft_db::sqlite::rusqlite::Connection;
@@ -12,6 +13,8 @@ use serde_json::{Value, json};
 
 use crate::admin_command;
 use crate::sql::Notes;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn command_in(dir: &Path, words: &[&str]) -> Command {
     let mut command = admin_command();
@@ -56,7 +59,7 @@ fn rows_of_a_wrong_delete_come_back() {
     let start =
         || Process::start(&mut command_in(dir, &[&me, "archive", "run", "a", "--keep", "1d"]));
     let archiver = start();
-    until("it can be restored", || run_in(dir, &["archive", "status", "a"]).0 == 0);
+    until("it can be restored", TIMEOUT, || run_in(dir, &["archive", "status", "a"]).0 == 0);
     write("INSERT INTO notes VALUES(1, 'tea'), (2, 'milk'), (3, hex(randomblob(8)))", "3 rows");
     let rows = [&me, "-g", "notes", "sql", "SELECT * FROM notes WHERE id < 4"];
     let original = json_of(dir, &rows);
@@ -68,7 +71,7 @@ fn rows_of_a_wrong_delete_come_back() {
     std::fs::write(dir.join("a/archive.json#1"), "").unwrap();
     let _archiver = start();
     let find = ["archive", "log", "a", "--contains", "delete from"];
-    until("the DELETE is archived", || json_of(dir, &find)["total"] == 1);
+    until("the DELETE is archived", TIMEOUT, || json_of(dir, &find)["total"] == 1);
     let names = || std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name());
     assert_eq!(names().filter(|name| name.to_string_lossy().contains("-work-")).count(), 1);
     assert!(!dir.join("a/archive.json#1").exists());

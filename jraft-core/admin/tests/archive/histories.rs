@@ -54,8 +54,8 @@ fn reset_peers_begins_a_new_history() {
     site.start(0, /* backup */ None);
     let cli = CliService::new(&site.runtime(&site.members_clock));
     let (group, survivor) = (GROUP.parse().unwrap(), &site.addresses[0]);
-    let (peer, voters) = (survivor.parse().unwrap(), survivor.parse().unwrap());
-    site.world.block_on(cli.reset_peer(&group, &peer, &voters)).unwrap();
+    let voters = [survivor.parse().unwrap()];
+    site.world.block_on(cli.reset_peer(&group, &voters[0], &voters)).unwrap();
     site.write_for(8);
     site.stop_archiver(archiver);
     check_two_histories(&site, &old_numbers);

@@ -4,6 +4,7 @@
 mod bindable;
 mod conversion;
 mod corruption;
+mod descriptions;
 mod divergence;
 mod equality;
 mod exports;

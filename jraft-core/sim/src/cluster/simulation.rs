@@ -101,7 +101,11 @@ impl<S: Sharded> ClusterSim<S> {
 
     /// Runs `script` in a new world, and panics if it ends with a violation.
     #[track_caller]
-    pub(super) fn run_script(&self, seed: u64, script: fn(&mut World<S>) -> Check) -> Summary {
+    pub(super) fn run_script(
+        &self,
+        seed: u64,
+        script: impl Fn(&mut World<S>) -> Check + Sync,
+    ) -> Summary {
         let test = test_name();
         let run = || {
             jraft_tripwire::seed_hash_maps(seed);

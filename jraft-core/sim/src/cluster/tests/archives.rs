@@ -92,9 +92,9 @@ fn restore_random_mark(world: &mut World<Ledger>, archive: &Archive, record: &Re
     world.replace_cluster(&dir)?;
 
     let mut values = Vec::new();
-    for shard in world.client().shards() {
+    for shard in 0..extracted.last.len() {
         let query = |world: &mut World<Ledger>| {
-            let shard = shard.clone();
+            let shard = world.client().shard(shard);
             world.block_on(async move { shard.query(()).await })
         };
         values.push(world.eventually("progress: query", 60, query)?);
