@@ -649,6 +649,20 @@ def check_privileged_pods_are_refused(_processes, _name):
         until(f"{name} is refused", lambda: 'PodSecurity "restricted:latest": priv' in run(events))
     assert not get("pods -l app.kubernetes.io/instance=refused")
 
+def check_archiver(processes, pods):
+    release = release_of(pods[0])
+    assert_fails(f"helm upgrade {release} chart --reuse-values --set=archive.url=/data", "pattern")
+    run(f"helm upgrade {release} chart --reuse-values --set=archive.url=s3://bucket/kv")
+    selector = f"app.kubernetes.io/instance={release},app.kubernetes.io/component=archiver"
+    [pod] = until("the archiver is admitted", lambda: get(f"pods -l {selector}"))["items"]
+    arguments = pod["spec"]["containers"][0]["args"]
+    arguments[arguments.index("s3://bucket/kv")] = f"{release}-archive"
+    start_pod(processes, pod)
+    status = f"jraft-admin archive status {release}-archive"
+    until("the archive is up to date", lambda: "Up to date" in run(status, check=False))
+    processes.stop(pod["metadata"]["name"])
+    run(f"helm upgrade {release} chart --reuse-values --set=archive.url=")
+
 def release_with(values, *checks):
     return functools.partial(check_release, values=values, checks=checks)
 
@@ -666,6 +680,8 @@ SCENARIOS = {
     "insecure": release_with("--set=insecure=true,listenHost=0.0.0.0"),
     "own-ca": release_with("--set=tlsSecret=tls,passwordSecret=password"),
     "bank": release_with("--set=command={sharded_bank,serve} --set=clientPort=8081"),
+    "archived": release_with("", check_archiver),
+    "archived-group": release_with(GROUP, check_archiver),
     "enable-tls": check_enabling_tls,
     "faults": check_faults,
 }

@@ -18,7 +18,7 @@ jobs:
         # `deny` is repeated here because advisories appear without a change to this repository.
         stage:
           [seeds, mutants, interop, interop-tls, interop-grpc, seata, faults, clocks, corruption, transfers,
-           pages, reads, low-memory, sqlite-versions, valgrind, connection-flood, request-flood, protocol-flood,
+           pages, reads, archive, low-memory, sqlite-versions, valgrind, connection-flood, request-flood, protocol-flood,
            kv, kv-faults, kv-libraries, soak, chart, page, fuzz,
            coverage, deny]
     uses: ./.github/workflows/stage.yml

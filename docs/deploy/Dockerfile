@@ -8,6 +8,8 @@ RUN cargo build --profile deploy --locked -p jraft-example -p jraft-kv -p jraft-
     --features jraft-example/on-disk
 
 FROM debian:bookworm-slim
+# For the HTTPS of S3.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /jraft/target/deploy/counter-server /jraft/target/deploy/counter-client \
     /jraft/target/deploy/jraft-kv /jraft/target/deploy/jraft-admin /usr/local/bin/
 # A new Docker volume gets the owner of its mount point.

@@ -203,6 +203,19 @@ groups:
       summary: "A migration or a callback of the application has failed, or a call or a save is stuck."
       description: "`jraft-admin PEERS status` shows the error."
 
+  - alert: JraftArchiveStale
+    # Only a leader that an archiver has reached exports the age, so its absence counts too.
+    expr: |
+      count by (job, group, history) (last_over_time(jraft_archive_age_seconds{group!=""}[1d]) and on (job, group, history) jraft_voters)
+      unless max by (job, group, history) (jraft_archive_age_seconds) < 600
+      or count by (job, cluster_id) (last_over_time(jraft_archive_age_seconds{group=""}[1d]) and on (job, cluster_id) jraft_groups)
+      unless max by (job, cluster_id) (jraft_archive_age_seconds{group=""}) < 600
+    for: 5m
+    labels: {severity: ticket}
+    annotations:
+      summary: "An archive lacks the writes of more than ten minutes."
+      description: "Check that `jraft-admin archive run` is running, and read its log. If the leaders have changed since it stopped, this alert resolves by itself after a day."
+
   - alert: JraftDatabaseProblem
     expr: max by (job, group, history) (jraft_database_problem unless on (job, instance) jraft_cluster_verdict) == 1
     for: 5m

@@ -613,3 +613,28 @@ tests:
     eval_time: 70m
     exp_samples:
     - {labels: '{alertname="JraftCertificateExpiresSoon",port="b:1"}', value: 1}
+
+- name: archives that are current, stale, abandoned after a failover, restored, or absent
+  interval: 30s
+  input_series:
+  - {series: 'jraft_voters{group="g",history="current",node="a"}', values: '3x60'}
+  - {series: 'jraft_archive_age_seconds{group="g",history="current",node="a"}', values: '290x10 stale'}
+  - {series: 'jraft_archive_age_seconds{group="g",history="current",node="b"}', values: '_x12 5x48'}
+  - {series: 'jraft_voters{group="g",history="stale",node="c"}', values: '3x60'}
+  - {series: 'jraft_archive_age_seconds{group="g",history="stale",node="c"}', values: '0+30x60'}
+  - {series: 'jraft_voters{group="g",history="abandoned",node="d"}', values: '3x60'}
+  - {series: 'jraft_archive_age_seconds{group="g",history="abandoned",node="d"}', values: '5x10 stale'}
+  - {series: 'jraft_voters{group="g",history="restored",node="e"}', values: '3x10 stale'}
+  - {series: 'jraft_archive_age_seconds{group="g",history="restored",node="e"}', values: '5x10 stale'}
+  - {series: 'jraft_voters{group="g",history="absent",node="f"}', values: '3x60'}
+  - {series: 'jraft_groups{cluster_id="kv-1",node="g",state="all"}', values: '2x60'}
+  - {series: 'jraft_archive_age_seconds{cluster_id="kv-1",node="g"}', values: '5x60'}
+  - {series: 'jraft_groups{cluster_id="kv-2",node="h",state="all"}', values: '2x60'}
+  - {series: 'jraft_archive_age_seconds{cluster_id="kv-2",node="h"}', values: '5x10 stale'}
+  promql_expr_test:
+  - expr: count by (history, cluster_id) (max_over_time(ALERTS{alertstate="firing",alertname="JraftArchiveStale"}[30m]))
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{history="stale"}', value: 1}
+    - {labels: '{history="abandoned"}', value: 1}
+    - {labels: '{cluster_id="kv-2"}', value: 1}

@@ -125,10 +125,11 @@ class Group:
         return len(re.findall(pattern, self.processes.log(member)))
 
     @contextlib.contextmanager
-    def client(self, member: int, timeout_seconds: int = 60) -> Iterator[Call]:
-        """Yields a function that sends concurrent calls to one member."""
+    def client(self, member: int | None, timeout_seconds: int = 60) -> Iterator[Call]:
+        """Yields a function that sends concurrent calls to one member, or with `None` to any."""
         program = str(self.programs / "checked-rows")
-        command = [program, "call", self.addresses[member], str(timeout_seconds)]
+        addresses = self.peers if member is None else self.addresses[member]
+        command = [program, "call", addresses, str(timeout_seconds)]
         pipe = subprocess.PIPE
         with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as process:
 

@@ -36,6 +36,18 @@ init:
   # For a cluster: 3 or 5. With fewer pods, each pod has a replica of every shard.
   replicasPerShard: 3
 
+# A pod that runs `jraft-admin archive run`, so that any second can be restored.
+archive:
+  # s3://BUCKET/PREFIX. Without it, there is no such pod.
+  url: ""
+  # For how long each second stays restorable. Older data is deleted.
+  keep: 14d
+  # The name of a Secret with environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and
+  # AWS_REGION or AWS_ENDPOINT_URL.
+  envSecret: ""
+  # In place of those keys: a service account that has a role.
+  serviceAccountName: ""
+
 # The name of a Secret whose key `secret` has the file of `jraft-admin new-secret`. By default, the
 # chart generates RELEASE-raft.
 raftSecret: ""
