@@ -61,6 +61,7 @@ jobs:
           case $STAGE in
             actionlint)
               GOBIN=~/.cargo/bin go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 ;;
+            archive) conda_packages micromamba ;;
             book) conda_packages mdbook=0.5 mdbook-mermaid=0.17 lychee ;;
             chart)
               conda_packages kubernetes-helm=4.2 kubernetes-server=1.34 kubernetes-client=1.34 etcd ;;

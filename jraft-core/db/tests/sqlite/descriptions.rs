@@ -47,7 +47,7 @@ fn statements_without_an_effect_are_omitted() {
         db.execute("INSERT INTO t(a) VALUES(?)", ["x".repeat(5000)])?;
         db.execute("INSERT INTO t(a) SELECT a FROM t", []).unwrap_err();
         let undone =
-            db.savepoint(|db| db.execute_batch("DELETE FROM t; INSERT INTO absent VALUES(1)"));
+            db.savepoint(|| db.execute_batch("DELETE FROM t; INSERT INTO absent VALUES(1)"));
         undone.unwrap_err();
         Ok(db.execute_batch("CREATE INDEX i ON t(b)")?)
     });

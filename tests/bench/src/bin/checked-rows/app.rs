@@ -1,10 +1,11 @@
 //! A table in which each value has a counter and repeats its key, so that a wrong one is evident.
 
+use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::ops::Range;
 
 use jraft_core::client::Api;
-use jraft_core::{ApplyContext, ApplyError, StoredApp};
+use jraft_core::{App, ApplyContext, ApplyError, StoredApp};
 use jraft_db::rows::{self, Rows};
 use jraft_db::sqlite::{self, Sqlite};
 use jraft_example::ledger::Table;
@@ -84,34 +85,70 @@ impl<S: Get> StoredApp for Counters<S> {
         _: &ApplyContext,
         command: Command,
     ) -> Result<String, ApplyError> {
-        match command {
-            Command::Insert(keys) => {
-                for key in keys {
-                    let text = format!("row{key:09} ").repeat(KEY_REPEATS);
-                    S::put(db, key, format!("{:0COUNTER_DIGITS$}{text}", 0).as_bytes())?;
-                }
-                Ok(String::new())
+        execute(db, command, |db, key| S::get_in(db, key), |db, key, value| S::put(db, key, value))
+    }
+}
+
+/// The same table as an `App`.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct InMemory(BTreeMap<u64, String>);
+
+impl InMemory {
+    pub(crate) fn get(&self, key: u64) -> Result<Vec<u8>, ApplyError> {
+        Ok(self.0.get(&key).ok_or("the row is missing")?.clone().into())
+    }
+}
+
+impl App for InMemory {
+    type Command = Command;
+    type Reply = String;
+
+    fn apply(&mut self, command: Command) -> String {
+        let put = |rows: &mut &mut Self, key, value: &[u8]| {
+            rows.0.insert(key, str::from_utf8(value)?.to_owned());
+            Ok(())
+        };
+        execute(self, command, |rows, key| rows.get(key), put).expect("each row is intact")
+    }
+}
+
+fn execute<T>(
+    mut table: T,
+    command: Command,
+    get: impl Fn(&T, u64) -> Result<Vec<u8>, ApplyError>,
+    put: impl Fn(&mut T, u64, &[u8]) -> Result<(), ApplyError>,
+) -> Result<String, ApplyError> {
+    match command {
+        Command::Insert(keys) => {
+            for key in keys {
+                let text = format!("row{key:09} ").repeat(KEY_REPEATS);
+                put(&mut table, key, format!("{:0COUNTER_DIGITS$}{text}", 0).as_bytes())?;
             }
-            Command::Increment(key) => {
-                let old = String::from_utf8(S::get_in(db, key)?)?;
-                let (counter, text) = old.split_at(COUNTER_DIGITS);
-                let new = format!("{:0COUNTER_DIGITS$}{text}", counter.parse::<u64>()? + 1);
-                S::put(db, key, new.as_bytes())?;
-                Ok(new)
-            }
+            Ok(String::new())
+        }
+        Command::Increment(key) => {
+            let old = String::from_utf8(get(&table, key)?)?;
+            let (counter, text) = old.split_at(COUNTER_DIGITS);
+            let new = format!("{:0COUNTER_DIGITS$}{text}", counter.parse::<u64>()? + 1);
+            put(&mut table, key, new.as_bytes())?;
+            Ok(new)
         }
     }
 }
 
-pub(crate) fn answer<S: Get>(db: &S::View, query: Query) -> Result<String, ApplyError> {
-    match query {
-        Query::Get(keys) => keys.map(|key| Ok(String::from_utf8(S::get(db, key)?)?)).collect(),
+pub(crate) fn answer(
+    query: Query,
+    get: impl Fn(u64) -> Result<Vec<u8>, ApplyError>,
+) -> Result<String, String> {
+    let answer = || match query {
+        Query::Get(keys) => keys.map(|key| Ok(String::from_utf8(get(key)?)?)).collect(),
         Query::Checksum(keys) => {
             let mut checksum = crc32fast::Hasher::new();
             for key in keys {
-                checksum.update(&S::get(db, key)?);
+                checksum.update(&get(key)?);
             }
             Ok(checksum.finalize().to_string())
         }
-    }
+    };
+    answer().map_err(|error: ApplyError| error.to_string())
 }

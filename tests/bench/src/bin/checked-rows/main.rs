@@ -11,7 +11,9 @@ use clap::{Args, Parser};
 use futures_util::{StreamExt, stream};
 use jraft_cluster::BoxError;
 use jraft_core::client::{Client, GroupClient};
-use jraft_core::{Configuration, Error, NodeOptions, PeerId, RaftGroupService, Runtime};
+use jraft_core::{
+    Configuration, Error, NodeOptions, PeerId, RaftGroupBuilder, RaftGroupService, Runtime,
+};
 use jraft_db::rows::Rows;
 use jraft_db::sqlite::Sqlite;
 use jraft_example::logging::to_stderr;
@@ -19,7 +21,7 @@ use jraft_example::settings::{Settings, parse_member, parse_members};
 use serde::{Deserialize, Serialize};
 use slog::Level;
 
-use self::app::{Command, Counters, CountersApi, Get, Query, answer};
+use self::app::{Command, Counters, CountersApi, Get, InMemory, Query, answer};
 
 const GROUP: &str = "counters";
 const IN_FLIGHT: usize = 64;
@@ -27,6 +29,8 @@ const IN_FLIGHT: usize = 64;
 /// A table of values that a script can check
 #[derive(Parser)]
 enum Task {
+    /// Run a member whose table is in memory
+    App(Member),
     /// Run a member on the rows store
     Rows(Member),
     /// Run a member on SQLite
@@ -77,15 +81,28 @@ enum Outcome {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), BoxError> {
     match Task::parse() {
+        Task::App(member) => run_app(member).await,
         Task::Rows(member) => run_member::<Rows>(member).await,
         Task::Sqlite(member) => run_member::<Sqlite>(member).await,
         Task::Call { addresses, timeout_secs } => run_client(&addresses, timeout_secs).await,
     }
 }
 
-/// Runs a member until SIGTERM.
+async fn run_app(member: Member) -> Result<(), BoxError> {
+    let shutdown = jraft_core::shutdown_signal()?;
+    let service = builder(member)?.start_app(InMemory::default()).await?;
+    service.serve::<CountersApi>(|_, _| true, |rows, query| answer(query, |key| rows.get(key)))?;
+    run_until(service, shutdown).await
+}
+
 async fn run_member<S: Get>(member: Member) -> Result<(), BoxError> {
     let shutdown = jraft_core::shutdown_signal()?;
+    let service = builder(member)?.start_stored(Counters::<S>(PhantomData)).await?;
+    service.serve::<CountersApi>(|_, _| true, |db, query| answer(query, |key| S::get(db, key)))?;
+    run_until(service, shutdown).await
+}
+
+fn builder(member: Member) -> Result<RaftGroupBuilder, BoxError> {
     let options = member.settings.apply_to(NodeOptions::default())?;
     let runtime = Runtime::builder().options(options.runtime.clone());
     let runtime = runtime.logger(to_stderr(Level::Info)).build()?;
@@ -97,11 +114,10 @@ async fn run_member<S: Get>(member: Member) -> Result<(), BoxError> {
     if let Some(backup) = member.recover_from {
         builder = builder.recover_from(backup);
     }
-    let service = builder.start_stored(Counters::<S>(PhantomData)).await?;
-    service.serve::<CountersApi>(
-        |_, _| true,
-        |db, query| answer::<S>(db, query).map_err(|error| error.to_string()),
-    )?;
+    Ok(builder)
+}
+
+async fn run_until<H>(service: RaftGroupService<H>, shutdown: impl Future) -> Result<(), BoxError> {
     tokio::select! {
         biased;
         error = service.stopped() => return Err(error.into()),
