@@ -10,8 +10,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 pub use jraft_consensus::peer_reports::versions::{PROTOCOL_VERSION, first_protocol_version};
-#[cfg(feature = "tls")]
-pub use jraft_rpc::internal::install_tls_provider;
 use jraft_spi::env::BoxFuture;
 pub use jraft_spi::format::{Format, UnsupportedFormat};
 pub use jraft_spi::message::SupportedVersions;
@@ -31,7 +29,6 @@ use crate::admin::{CliService, GroupResults};
 use crate::backup::{BackupError, Description, Target};
 #[cfg(feature = "wal")]
 pub use crate::backup::{
-    counted::Counted,
     download::{Downloaded, Sources, newest_copy},
     json::{decode_json, encode_json},
     stopped::{OpenDatabase, StoppedDatabase, StoppedDirectory, StoppedReplica},
@@ -41,9 +38,11 @@ use crate::client::{Client, GroupClient};
 pub use crate::command::sql::MAX_SCRIPT_BYTES;
 use crate::node::NodeManager;
 pub use crate::service::admin::backup::Replica;
+#[cfg(feature = "wal")]
+pub use crate::service::counted::Counted;
 pub use crate::service::names::{HEADLESS_ADVICE, ask_each, may_hide_processes};
 #[cfg(feature = "tls")]
-pub use crate::service::{Role, Secrets};
+pub use crate::service::{Role, Secrets, install_tls_provider};
 pub use crate::state_machine::DATABASE_FILE;
 pub use crate::worker::snapshot::pipe::{PipeReader, PipeWriter, pipe};
 use crate::{

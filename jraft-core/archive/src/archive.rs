@@ -48,7 +48,7 @@ impl Archive {
         Ok(Self { runtime: runtime.clone(), root, group })
     }
 
-    /// Opens the archive of `group`, or with `None` that of a cluster. Creates it if `root` is empty.
+    /// Opens or creates the archive of `group`, or with `None` that of a cluster.
     ///
     /// # Errors
     /// Fails like [`open`](Self::open), and if `root` has anything else.
@@ -68,7 +68,8 @@ impl Archive {
             error => error,
         })?;
         if archive.group() != group {
-            let (root, subject) = (&archive.root, archive.subject());
+            let root = &archive.root;
+            let subject = archive.subject();
             let message = format!("{root} is the archive of {subject}: choose another place");
             return Err(Error::Invalid(message));
         }

@@ -1,5 +1,6 @@
 //! Derives from the names in an archive what can be restored.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -65,11 +66,13 @@ impl Catalog {
         for (path, size) in objects {
             if let Some(name) = path.strip_prefix("log/")
                 && let Some(segment) = SegmentName::parse(history, name)
+                && segment.to_string().ends_with(&path)
             {
                 self.segments.insert(segment, size);
             } else if let Some(rest) = path.strip_prefix("base/")
                 && let Some((name, file)) = rest.split_once('/')
                 && let Some(base) = BaseName::parse(history, name)
+                && base.to_string().ends_with(name)
             {
                 self.bases.entry(base).or_default().insert(file.to_owned(), size);
             }
@@ -134,7 +137,7 @@ impl Catalog {
     pub(crate) fn last_segment(&self, history: Option<History>) -> Option<SegmentName> {
         let segments = self.segments.keys().copied();
         let selected = segments.filter(|segment| history.is_none_or(|own| segment.history == own));
-        last_of(selected, |segment| (segment.history, segment.last, segment.until))
+        last_of(selected)
     }
 
     /// Returns the time of the last mark, whether or not that can be restored.
@@ -142,14 +145,16 @@ impl Catalog {
         self.last_segment(/* history */ None).map(|segment| segment.until)
     }
 
-    /// Returns the period with the newest state that can be restored.
-    pub fn last_period(&self) -> Option<Period> {
-        last_of(self.periods().into_iter(), |period| (period.history, period.last, period.until))
+    /// Returns the time of the newest state that can be restored.
+    pub fn restorable_until(&self) -> Option<Time> {
+        let chains = self.chains();
+        last_of(chains.iter().flat_map(Chain::restorable_segments)).map(|segment| segment.until)
     }
 
     /// Returns the times between the periods, and after the last one if there are later marks.
     pub fn gaps(&self) -> Vec<Gap> {
-        let (periods, chains) = (self.periods(), self.chains());
+        let periods = self.periods();
+        let chains = self.chains();
         let last_segment = self.last_segment(/* history */ None);
         let mut gaps = Vec::new();
         for (position, period) in periods.iter().enumerate() {
@@ -164,13 +169,13 @@ impl Catalog {
     }
 }
 
-/// Returns the item that is last in the log of the history that ends last. Within a history, the
+/// Returns the segment that is last in the log of the history that ends last. Within a history, the
 /// position decides, because a clock can go back.
-fn last_of<T>(items: impl Iterator<Item = T>, key: fn(&T) -> (History, u64, Time)) -> Option<T> {
-    let mut items: Vec<T> = items.collect();
-    items.sort_by_key(|item| std::cmp::Reverse(key(item)));
-    items.dedup_by_key(|item| key(item).0);
-    items.into_iter().max_by_key(|item| key(item).2)
+fn last_of(segments: impl Iterator<Item = SegmentName>) -> Option<SegmentName> {
+    let mut segments: Vec<_> = segments.collect();
+    segments.sort_by_key(|segment| Reverse((segment.history, segment.last, segment.until)));
+    segments.dedup_by_key(|segment| segment.history);
+    segments.into_iter().max_by_key(|segment| segment.until)
 }
 
 /// Explains why `period` ends, although the archive continues in `next_history`.

@@ -10,12 +10,13 @@ use jraft_cluster::admin::{Admin, shard_dir};
 use jraft_core::LogIndex;
 use jraft_core::backup::{self, Description, Target};
 use jraft_core::internal::archive::Extension;
+use jraft_core::internal::health::list;
 use jraft_core::internal::{RuntimeExt, TargetExt};
 use jraft_core::snapshot::SnapshotTable;
 
 use crate::OnProgress;
 use crate::archive::Archive;
-use crate::catalog::{Catalog, Chain};
+use crate::catalog::{Catalog, Chain, Period};
 use crate::error::{Error, Result};
 use crate::goal::{Goal, Point};
 use crate::names::{BaseName, History, SegmentName};
@@ -70,9 +71,18 @@ impl Archive {
         dir: &Path,
         on_progress: OnProgress<'_>,
     ) -> Result<Extracted> {
-        let point = match self.find(&catalog, goal, history).await {
-            Ok(point) => point,
-            Err(error) => return Err(self.add_nearest(&mut catalog, error)),
+        let mut damage = Vec::new();
+        let point = loop {
+            match self.find(&catalog, goal, history).await {
+                Ok(point) => break point,
+                // Without its last segment, the archive would silently end earlier.
+                Err(error) if self.exclude(&mut catalog, &error) && !matches!(goal, Goal::End) => {
+                    damage.push(error)
+                }
+                Err(error) => {
+                    return Err(with_periods(damage.into_iter().next().unwrap_or(error), &catalog));
+                }
+            }
         };
         let only_shard = match goal {
             Goal::Before(shard, _) if self.group().is_none() => Some(shard),
@@ -80,7 +90,7 @@ impl Archive {
         };
         let target = Target::create(&self.runtime, dir).await?;
         let extraction = Extraction { archive: self, target: &target, point: &point, only_shard };
-        let extracted = extraction.run(&mut catalog, on_progress).await?;
+        let extracted = extraction.run(&mut catalog, damage, on_progress).await?;
         target.complete().await?;
         Ok(extracted)
     }
@@ -94,19 +104,18 @@ impl Archive {
         catalog.bases.retain(|name, _| is_intact(name.to_string()));
         catalog.segments.len() + catalog.bases.len() < count
     }
+}
 
-    /// Adds to the `error` of a damaged object what can be restored without that.
-    fn add_nearest(&self, catalog: &mut Catalog, mut error: Error) -> Error {
-        self.exclude(catalog, &error);
-        if let Error::Damaged { problem, .. } = &mut error {
-            let describe = |period: &crate::Period| format!("{} to {}", period.from, period.until);
-            let periods: Vec<_> = catalog.periods().iter().map(describe).collect();
-            if !periods.is_empty() {
-                *problem += &format!(". Without it, `--until` can be {}", periods.join(", "));
-            }
-        }
-        error
+/// Adds to the `error` of a damaged object what `catalog` can restore without that.
+fn with_periods(mut error: Error, catalog: &Catalog) -> Error {
+    let describe = |period: &Period| format!("{} to {}", period.from, period.until);
+    let periods = list(catalog.periods().iter().map(describe));
+    if let Error::Damaged { problem, .. } = &mut error
+        && !periods.is_empty()
+    {
+        *problem += &format!(". Without it, `--until` can be {periods}");
     }
+    error
 }
 
 impl Route {
@@ -124,8 +133,12 @@ impl Route {
 
 impl Extraction<'_> {
     /// Tries each route, because an older base or another writer may have what is damaged.
-    async fn run(&self, catalog: &mut Catalog, on_progress: OnProgress<'_>) -> Result<Extracted> {
-        let mut damage = Vec::new();
+    async fn run(
+        &self,
+        catalog: &mut Catalog,
+        mut damage: Vec<Error>,
+        on_progress: OnProgress<'_>,
+    ) -> Result<Extracted> {
         while let Some(route) = Route::to(self.point, catalog) {
             let error = match self.follow(&route, catalog, on_progress).await {
                 Ok(bytes) => {
@@ -142,7 +155,7 @@ impl Extraction<'_> {
             damage.push(error);
         }
         let no_base = || Error::Invalid("the archive has no base before that instant".to_owned());
-        Err(self.archive.add_nearest(catalog, damage.into_iter().next().unwrap_or_else(no_base)))
+        Err(with_periods(damage.into_iter().next().unwrap_or_else(no_base), catalog))
     }
 
     /// Writes the backup, and returns its size.
@@ -182,7 +195,8 @@ impl Extraction<'_> {
         base: BaseName,
         on_progress: OnProgress<'_>,
     ) -> Result<BTreeMap<usize, Extension>> {
-        let (runtime, dir) = (&self.archive.runtime, self.target.staging_dir());
+        let runtime = &self.archive.runtime;
+        let dir = self.target.staging_dir();
         let folder = self.archive.root.join(base);
         let folder =
             self.only_shard.map_or_else(|| folder.clone(), |shard| folder.join(shard_dir(shard)));

@@ -153,7 +153,8 @@ impl Archive {
             let header = self.header(*middle).await?;
             let no_shard = || Error::Invalid(format!("there is no shard {shard}"));
             if header.last_mark().last.get(shard).ok_or_else(no_shard)?.index >= last {
-                (found, candidates) = (Some(header), earlier);
+                found = Some(header);
+                candidates = earlier;
             } else {
                 candidates = later;
             }

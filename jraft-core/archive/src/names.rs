@@ -56,7 +56,7 @@ pub(crate) struct SegmentName {
     pub(crate) first: u64,
     /// The position of its last mark.
     pub(crate) last: u64,
-    /// The time of its first mark.
+    /// The earliest time of its marks, which is that of the first unless the clock has gone back.
     pub(crate) from: Time,
     /// The time of its last mark.
     pub(crate) until: Time,

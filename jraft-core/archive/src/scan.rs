@@ -52,7 +52,8 @@ impl Archive {
         let mut visited = BTreeMap::<(History, usize), LogIndex>::new();
         let mut done = 0;
         while let Some(mut segment) = segments.try_next().await? {
-            let (history, since) = (segment.name.history, selected[&segment.name]);
+            let history = segment.name.history;
+            let since = selected[&segment.name];
             while let Some((shard, batch)) = segment.next().await? {
                 let header = &segment.header;
                 let last = visited.entry((history, shard)).or_default();
@@ -60,7 +61,8 @@ impl Archive {
                     let index = entry.id.index;
                     let between = times_around(header, shard, index, since);
                     if index > *last && overlap(&between, &times) {
-                        let (application, data) = (&header.application, entry.data);
+                        let application = &header.application;
+                        let data = entry.data;
                         visit(ArchivedEntry { history, shard, index, between, application, data });
                         *last = index;
                     }
@@ -77,12 +79,16 @@ impl Archive {
 fn segments_during(catalog: &Catalog, times: &RangeInclusive<Time>) -> BTreeMap<SegmentName, Time> {
     let mut selected = BTreeMap::new();
     for chain in catalog.chains() {
-        let (mut position, mut since) = (chain.segments[0].first, chain.segments[0].from);
+        let mut position = chain.segments[0].first;
+        let mut since = chain.segments[0].from;
         for &name in &chain.segments {
             if name.last > position && overlap(&(since.min(name.from)..=name.until), times) {
                 selected.insert(name, since);
             }
-            (position, since) = (position, since).max((name.last, name.until));
+            if (name.last, name.until) > (position, since) {
+                position = name.last;
+                since = name.until;
+            }
         }
     }
     selected

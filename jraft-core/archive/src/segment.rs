@@ -69,7 +69,7 @@ impl Mark {
     /// Makes this mark also stand for `earlier`, if that is of the same state.
     pub(crate) fn absorb(&mut self, earlier: &Self) {
         if self.last == earlier.last {
-            self.lacks_from = earlier.lacks_from;
+            self.lacks_from = self.lacks_from.min(earlier.lacks_from);
         }
     }
 }
@@ -97,12 +97,13 @@ impl Header {
     }
 
     pub(crate) fn name(&self, branch: u32, writer: u32) -> SegmentName {
+        let until = self.last_mark().until();
         SegmentName {
             history: History { id: History::id_of(&self.histories), branch },
             first: position_of(&self.after),
             last: self.last_mark().position(),
-            from: self.marks[0].lacks_from,
-            until: self.last_mark().until(),
+            from: self.marks.iter().map(|mark| mark.lacks_from).fold(until, Time::min),
+            until,
             writer,
         }
     }
@@ -218,7 +219,8 @@ impl Blocks {
     /// Returns the kind and the payload of the next block.
     async fn next(&mut self) -> Result<(u8, Bytes)> {
         let mut prefix = self.take(PREFIX_BYTES).await?;
-        let (len, checksum) = (prefix.get_u32(), prefix.get_u32());
+        let len = prefix.get_u32();
+        let checksum = prefix.get_u32();
         let mut rest = self.take(len as usize).await?;
         if rest.is_empty() || crc32fast::hash(&rest) != checksum {
             return Err(self.corrupt("wrong checksum"));

@@ -48,6 +48,11 @@ impl Survey {
         self.reports().map(|report| report.history).collect()
     }
 
+    /// Returns whether its mark has needed a hold.
+    pub(crate) const fn has_several_shards(&self) -> bool {
+        self.shards.len() > 1
+    }
+
     pub(crate) fn application(&self) -> &Application {
         &self.shards[0].1.application
     }
@@ -86,10 +91,6 @@ impl Source {
     /// Refers to `group`, or with `None` to a cluster. `seeds` are some or all of its members.
     pub fn new(runtime: &Runtime, seeds: Configuration, group: Option<GroupId>) -> Self {
         Self { runtime: runtime.clone(), client: ArchiveClient::new(runtime), seeds, group }
-    }
-
-    pub(crate) const fn is_cluster(&self) -> bool {
-        self.group.is_none()
     }
 
     /// Finds the leaders through the seeds, or else through the members of `earlier`, and takes a
@@ -206,7 +207,8 @@ impl Source {
     ) -> std::result::Result<Batch, FetchError> {
         let (group, GroupMark { history, leader, members, .. }) = &survey.shards[shard];
         let ask = |member: &PeerId| {
-            let (group, member) = (group.clone(), member.clone());
+            let group = group.clone();
+            let member = member.clone();
             let request = EntriesRequest { group, member, history: *history, after, last };
             self.client.entries(request, timeout)
         };

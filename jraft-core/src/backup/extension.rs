@@ -100,7 +100,8 @@ impl Extension {
     pub fn finish(mut self, disk: &dyn Disk) -> io::Result<SnapshotTable> {
         if let size_and_crc @ (1.., _) = self.log_checksum.size_and_crc() {
             disk.open(&self.dir.join(LOG_FILE))?.sync_data()?;
-            let (name, size_and_crc) = (LOG_FILE.to_owned(), Some(size_and_crc));
+            let name = LOG_FILE.to_owned();
+            let size_and_crc = Some(size_and_crc);
             self.table.files.push(SnapshotFile { name, size_and_crc, ..SnapshotFile::default() });
         }
         write_table(disk, &self.dir, &self.table)?;

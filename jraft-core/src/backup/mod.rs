@@ -21,7 +21,6 @@
 //! which the group's clients need fails instead. For a group without a running member, use
 //! `jraft-admin backup --from`.
 
-pub(crate) mod counted;
 mod description;
 pub(crate) mod download;
 pub(crate) mod extension;
@@ -37,11 +36,11 @@ use jraft_spi::Status;
 use jraft_spi::snapshot::{FileChecksum, SnapshotFile, SnapshotTable};
 use jraft_spi::storage::StorageError;
 
-use self::counted::Counted;
 pub use self::description::{BackupKind, Description, describe};
 pub use self::target::Target;
 use crate::service::Runtime;
 use crate::service::backup_dir::{self, Disk, FileStream, with_path};
+use crate::service::counted::Counted;
 
 /// Receives the number of bytes that were processed since its last call. It must not block.
 pub type OnBytes = Arc<dyn Fn(u64) + Send + Sync>;

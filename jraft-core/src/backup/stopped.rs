@@ -20,11 +20,12 @@ use jraft_spi::storage::{LogEngine, LogReader, OpenedLog, RaftMeta, Recovered, S
 use jraft_spi::{ConfigurationEntry, GroupId, HistoryId, LogId};
 
 use super::target::Part;
-use super::{BackupError, BackupKind, Counted, Description, Target};
+use super::{BackupError, BackupKind, Description, Target};
 use crate::app::{Store, last_entry_without_members, parse_header};
 use crate::command::initial_library_state;
 use crate::service::Location;
 use crate::service::backup_dir::{BackupWriter, DataDirEngine, DatabaseDir, real_disk};
+use crate::service::counted::Counted;
 use crate::state_machine::log_file::{self, LOG_FILE, read_commands};
 use crate::state_machine::{DATABASE_FILE, LIBRARY_STATE_FILE, Position, SnapshotReader};
 

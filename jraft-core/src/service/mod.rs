@@ -11,6 +11,8 @@ mod block_on;
 mod builder;
 #[cfg(feature = "bolt")]
 mod connection_quota;
+#[cfg(feature = "wal")]
+pub(crate) mod counted;
 mod engine;
 mod error;
 mod group_service;
@@ -37,7 +39,7 @@ pub use engine::SharedLogEngine;
 pub use error::StartError;
 pub use group_service::RaftGroupService;
 #[cfg(feature = "tls")]
-pub use jraft_rpc::internal::{Role, Secrets};
+pub use jraft_rpc::internal::{Role, Secrets, install_tls_provider};
 pub use logging::default_logger::default_logger;
 #[cfg(feature = "tracing")]
 pub use logging::tracing::tracing_logger;

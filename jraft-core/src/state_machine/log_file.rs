@@ -70,7 +70,8 @@ impl LogFile {
         mut apply: impl FnMut(LogIndex, &mut Entries<'_>) -> Result<(), ApplyError>,
     ) -> Result<(), ApplyError> {
         while let batch @ [_, ..] = &self.read_batch()?[..] {
-            let (first, last) = (batch[0].id.index, batch[batch.len() - 1].id.index);
+            let first = batch[0].id.index;
+            let last = batch[batch.len() - 1].id.index;
             let mut slots: Vec<_> = batch.iter().map(|_| Slot::default()).collect();
             let mut publish = |_| {};
             apply(first, &mut Entries::new(batch, &mut slots, &mut publish, &|| false)).map_err(

@@ -83,12 +83,12 @@ impl Admin {
 /// and a number, and lists none of them. Another archiver that loses one writes it again.
 fn remove_unfinished(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
-        let (entry, is_number) = (entry?, |text: &str| text.parse::<u32>().is_ok());
+        let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         // This is only to save space, and another archiver may be changing the directories.
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             drop(remove_unfinished(&entry.path()));
-        } else if name.rsplit_once('#').is_some_and(|(_, suffix)| is_number(suffix)) {
+        } else if name.rsplit_once('#').is_some_and(|(_, suffix)| suffix.parse::<u32>().is_ok()) {
             drop(fs::remove_file(entry.path()));
         }
     }

@@ -42,13 +42,15 @@ impl Admin {
     ) -> Result<Output, Failure> {
         let (archive, catalog, _) = self.open_archive(&args.archive, group, bar).await?;
         let now = Time::now(&self.runtime.env());
-        let until = catalog.last_period().map(|period| period.until);
+        let until = catalog.restorable_until();
         let age = until.map(|until| until.distance(now));
         let is_stale = age.is_none_or(|age| age > args.max_age);
         let verdict = describe_end(until, now, is_stale);
 
-        let (periods, gaps) = (catalog.periods(), catalog.gaps());
-        let (bases, segments) = (catalog.base_count(), catalog.segment_count());
+        let periods = catalog.periods();
+        let gaps = catalog.gaps();
+        let bases = catalog.base_count();
+        let segments = catalog.segment_count();
         let contents = format!(
             "The archive of {} has {} and {} ({}).",
             archive.subject(),

@@ -161,7 +161,7 @@ fn time_means_the_same_however_it_is_typed() {
     let log = dir.path().join("a/0000000000000001/log");
     std::fs::create_dir_all(&log).unwrap();
     std::fs::write(dir.path().join("a/archive.json"), r#"{"format":1,"group":"notes"}"#).unwrap();
-    std::fs::write(log.join("1-1-1000-1000-0"), "").unwrap();
+    std::fs::write(log.join("0000000000000001-0000000000000001-1000-1000-00000000"), "").unwrap();
     for time in [
         "2027-01-05T09:14:00Z",
         "2027-01-05t09:14z",

@@ -56,7 +56,7 @@ fn missing_segment_is_a_gap_until_the_next_base() {
     let positions: Vec<u64> =
         name.rsplit('/').next().unwrap().split('-').take(2).map(|n| n.parse().unwrap()).collect();
     let missing = format!("has the entries from {} to {}", positions[0] + 1, positions[1]);
-    let until = site.catalog().last_period().unwrap().until;
+    let until = site.catalog().restorable_until().unwrap();
     site.check_refused(Goal::End, &[&missing, &format!("`--until {until}`")]);
     site.check(Goal::Until(until));
 
@@ -98,10 +98,22 @@ fn second_archiver_replaces_what_the_first_has_lost() {
     site.world.block_on(scan).unwrap();
     assert!(entries.len() > 150 && entries.is_sorted_by(|a, b| a < b), "{entries:?}");
 
-    let name = middle_segment(&site);
-    site.bucket.write(&name, b"\x01damaged".to_vec());
-    let damage = site.check_end().damage;
-    assert!(damage.len() == 1 && damage[0].to_string().contains(&name), "{damage:?}");
+    let time = period.until.minus(std::time::Duration::from_secs(15));
+    let mut reported = 0;
+    for name in site.bucket.names("/log/") {
+        let intact = site.bucket.read(&name);
+        site.bucket.write(&name, b"\x01damaged".to_vec());
+        if let Ok((extracted, _)) = site.extract(Goal::Until(time), /* history */ None) {
+            assert!(extracted.has_until.unwrap().distance(time).as_millis() <= 1010);
+            assert!(extracted.damage.iter().all(|error| error.to_string().contains(&name)));
+            reported += extracted.damage.len();
+        } else {
+            // The second archiver has started later.
+            assert!(site.bucket.names("/log/")[..3].contains(&name), "{name}");
+        }
+        site.bucket.write(&name, intact);
+    }
+    assert!(reported >= 3, "{reported}");
 }
 
 #[test]

@@ -70,7 +70,7 @@ fn archive_lacks_at_most_twelve_seconds_and_resolves_one() {
     site.write_for(2);
     for _ in 0..35 {
         site.write_for(1);
-        let age = site.catalog().last_period().unwrap().until.distance(site.now());
+        let age = site.catalog().restorable_until().unwrap().distance(site.now());
         assert!(age <= Duration::from_secs(12), "{age:?}");
     }
     assert!(site.bucket.names("/log/").len() <= 6, "{:?}", site.bucket.names("/log/"));
@@ -103,7 +103,7 @@ fn each_entry_can_be_the_first_that_is_omitted() {
         let (extracted, dir) = site.extract(Goal::Before(0, index), None).unwrap();
         assert_eq!((extracted.last[0].next(), site.restore(&dir)), (index, numbers));
     }
-    let period = site.catalog().last_period().unwrap();
+    let period = site.catalog().periods()[0];
     let range = format!("`--before` can be {} to {}", period.first + 1, period.last + 1);
     for index in [0, period.first, period.last + 2, u64::MAX] {
         site.check_refused(Goal::Before(0, jraft_core::LogIndex(index)), &[&range]);

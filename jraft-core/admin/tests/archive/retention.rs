@@ -109,7 +109,7 @@ fn archiver_whose_clock_jumps_ahead_deletes_nothing() {
     pass_day(&mut site, 0, /* is_real */ false);
     site.stop_archiver(archiver);
     assert_eq!(site.log.containing("deleted"), [""; 0]);
-    let until = site.catalog().last_period().unwrap().until;
+    let until = site.catalog().restorable_until().unwrap();
     assert!(until.distance(site.now()) < Duration::from_secs(2), "{until}");
     site.check_end();
 }
@@ -120,7 +120,8 @@ fn pruning_deletes_an_ended_history_and_unfinished_bases() {
     let archiver = site.start_archiver(DAY);
     site.write_for(3);
     let old = site.catalog().periods()[0].history.to_string();
-    let unfinished = format!("archive/{old}/base/1-{}-0-0/state", site.now().0);
+    let unfinished =
+        format!("archive/{old}/base/{:016}-{}-{:08}-{:08}/state", 1, site.now().0, 0, 0);
     let foreign = format!("archive/{old}/notes.txt");
     for name in [&unfinished, &foreign] {
         site.bucket.write(name, Vec::new());

@@ -25,8 +25,12 @@ fn tar(dir: &Path, arguments: &[&str]) {
 
 #[test]
 fn archives_of_format_1_restore_whole() {
+    check_sample(&sample());
+}
+
+fn check_sample(sample: &Path) {
     let dir = tempfile::tempdir().unwrap();
-    fs::copy(sample(), dir.path().join("sample")).unwrap();
+    fs::copy(sample, dir.path().join("sample")).unwrap();
     tar(dir.path(), &["-xzf", "sample"]);
     for kind in KINDS {
         let case = dir.path().join(format!("{kind:?}"));
@@ -78,6 +82,7 @@ fn record_sample() {
         }
     }
     tar(dir.path(), &["-czf", "sample", "StateMachine", "App", "Rows", "MigratedSqlite"]);
+    check_sample(&dir.path().join("sample"));
     if !sample().exists() {
         fs::copy(dir.path().join("sample"), sample()).unwrap();
     }

@@ -9,15 +9,19 @@ use jraft_core::internal::health::{count_of, format_bytes};
 use jraft_core::snapshot::SnapshotTable;
 use jraft_core::{RaftError, Status};
 
+use super::recorder::Recorder;
 use super::retry::Retry;
 use super::{Progress, Session};
 use crate::error::{Error, Result};
 use crate::names::BaseName;
-use crate::segment::position_of;
+use crate::segment::{Mark, position_of};
 
 const BASE_INTERVAL: Duration = Duration::from_secs(86_400);
 /// Each attempt loads the leaders, and can take disk space there.
 const MAX_DOWNLOAD_DELAY: Duration = Duration::from_secs(900);
+/// The time between bases after a second gap. It doubles with each further one.
+const MIN_GAP_PAUSE: Duration = Duration::from_secs(15);
+const MAX_GAP_PAUSE: Duration = Duration::from_secs(3600);
 const MAX_UPLOAD_DELAY: Duration = Duration::from_secs(30);
 
 impl Progress {
@@ -32,16 +36,37 @@ impl Progress {
 impl Session<'_> {
     pub(super) async fn take_bases(&self) -> Infallible {
         let mut retry = Retry::new(self.archiver, "take a base", MAX_DOWNLOAD_DELAY);
+        let mut pause = Duration::ZERO;
         loop {
             self.prune().await;
+            let stored_at = self.env.clock.now();
             self.wait_until(Progress::needs_base).await;
-            let started_at = self.env.clock.now();
+            // Frequent gaps must not keep the leaders exporting, and fill the archive with bases.
+            let has_gap =
+                |progress: &Progress| progress.base.is_some() && progress.usable_base().is_none();
+            if self.env.clock.now().since(stored_at) >= MAX_GAP_PAUSE {
+                pause = Duration::ZERO;
+            }
+            if has_gap(&self.progress.borrow()) {
+                self.env.clock.sleep_until(stored_at + pause).await;
+                pause = (2 * pause).clamp(MIN_GAP_PAUSE, MAX_GAP_PAUSE);
+            }
             while let Err(error) = self.take_base().await {
                 retry.after(&error).await;
             }
             retry.on_success();
-            // Frequent gaps must not keep the leaders exporting all the time.
-            self.env.sleep(self.env.clock.now().since(started_at).min(MAX_DOWNLOAD_DELAY)).await;
+            self.mark_last_base().await;
+        }
+    }
+
+    /// Makes the newest base restorable by itself, if a gap has come before any later mark.
+    pub(super) async fn mark_last_base(&self) {
+        let mark = {
+            let progress = self.progress.borrow();
+            progress.base_mark.clone().filter(|_| progress.usable_base().is_none())
+        };
+        if let Some(mark) = mark {
+            Recorder::store_mark(self, mark).await;
         }
     }
 
@@ -86,10 +111,8 @@ impl Session<'_> {
         }
         let size = format_bytes(tables.iter().map(SnapshotTable::bytes).sum());
         slog::info!(self.archiver.log, "stored a base of {size} in {folder}");
-        self.progress.send_modify(|progress| {
-            progress.base = Some(base);
-            progress.update_restorable();
-        });
+        let mark = Mark { last, has_until: survey.mark.has_until, lacks_from: base.time };
+        self.progress.send_modify(|progress| progress.add_base(base, mark));
         Ok(())
     }
 
@@ -101,7 +124,8 @@ impl Session<'_> {
         match self.archiver.archive.prune(now, self.archiver.keep).await {
             Ok((0, 0)) => {}
             Ok((bases, segments)) => {
-                let (bases, segments) = (count_of(bases, "base"), count_of(segments, "segment"));
+                let bases = count_of(bases, "base");
+                let segments = count_of(segments, "segment");
                 slog::info!(log, "deleted {bases} and {segments}, which `--keep` no longer needs");
             }
             Err(error) => slog::warn!(log, "cannot prune the archive: {error}"),

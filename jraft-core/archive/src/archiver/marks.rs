@@ -9,7 +9,7 @@ use crate::source::Survey;
 use crate::time::Time;
 
 const GROUP_INTERVAL: Duration = Duration::from_secs(1);
-/// The mark of a cluster holds its commands back for a moment.
+/// A mark of several shards holds their commands back for a moment.
 const CLUSTER_INTERVAL: Duration = Duration::from_secs(10);
 /// The most marks that wait for the archive. Beyond that, the oldest are lost, but no entries.
 const MAX_WAITING_MARKS: usize = 3600;
@@ -18,7 +18,8 @@ impl Session<'_> {
     /// Returns once a mark does not continue the earlier ones.
     pub(super) async fn take_marks(&self, random: &mut (dyn FnMut() -> u64 + Send)) -> End {
         let source = &self.archiver.source;
-        let interval = if source.is_cluster() { CLUSTER_INTERVAL } else { GROUP_INTERVAL };
+        let interval =
+            if self.survey().has_several_shards() { CLUSTER_INTERVAL } else { GROUP_INTERVAL };
         let mut retry = Retry::new(self.archiver, "take a mark", interval);
         let mut pause = self.env.sleep(interval);
         loop {

@@ -25,7 +25,7 @@ use self::retry::Retry;
 use crate::archive::Archive;
 use crate::catalog::Catalog;
 use crate::error::{Error, Result};
-use crate::names::{BaseName, History};
+use crate::names::{BaseName, History, SegmentName};
 use crate::segment::Mark;
 use crate::source::{Source, Survey};
 use crate::time::Time;
@@ -66,8 +66,9 @@ struct Progress {
     chain_start: u64,
     /// The newest base of this history.
     base: Option<BaseName>,
-    /// The time of the last mark in a segment.
-    recorded_until: Time,
+    /// The state of that base, until a segment has a mark that it can be advanced to.
+    base_mark: Option<Mark>,
+    last_segment: Option<SegmentName>,
     /// The last time that can be restored, or the start of the archiver if there is none.
     restorable_until: Time,
 }
@@ -78,9 +79,21 @@ impl Progress {
         self.base.filter(|base| base.position >= self.chain_start)
     }
 
-    fn update_restorable(&mut self) {
-        if self.usable_base().is_some_and(|base| base.time <= self.recorded_until) {
-            self.restorable_until = self.recorded_until;
+    fn add_segment(&mut self, segment: SegmentName) {
+        let is_continued = |base: BaseName| base.position >= self.chain_start.min(segment.first);
+        if self.base.is_some_and(|base| base.precedes(&segment) && is_continued(base)) {
+            self.base_mark = None;
+            self.restorable_until = segment.until;
+        }
+        self.last_segment =
+            self.last_segment.into_iter().chain([segment]).max_by_key(|name| name.last);
+    }
+
+    fn add_base(&mut self, base: BaseName, mark: Mark) {
+        self.base = Some(base);
+        self.base_mark = Some(mark);
+        if let Some(segment) = self.last_segment {
+            self.add_segment(segment);
         }
     }
 }
@@ -163,7 +176,7 @@ impl Archiver {
                 result => break result?,
             }
         };
-        let restorable_until = catalog.last_period().map_or(started_at, |period| period.until);
+        let restorable_until = catalog.restorable_until().unwrap_or(started_at);
         let survey = loop {
             let age = Time::now(&env).distance(restorable_until);
             match self.source.discover(ended.map(|ended| &*ended.survey), random(), age).await {
@@ -178,7 +191,8 @@ impl Archiver {
             chain_start: survey.mark.position(),
             survey: Arc::new(survey),
             base: None,
-            recorded_until: Time::default(),
+            base_mark: None,
+            last_segment: None,
             restorable_until,
         };
         let progress = watch::Sender::new(progress);

@@ -82,15 +82,25 @@ impl Recorder {
         }
     }
 
+    /// Stores a segment that has only `mark`.
+    pub(super) async fn store_mark(session: &Session<'_>, mark: Mark) {
+        let mut recorder = Self { marks: vec![mark.clone()], ..Self::at(&mark) };
+        recorder.flush_until_done(session).await;
+    }
+
+    fn at(mark: &Mark) -> Self {
+        Self::new(mark.last.iter().map(|&id| Anchor { id, checksum: None }).collect())
+    }
+
     /// Begins a chain at the newest mark, and forgets the earlier ones.
     fn begin_chain(session: &Session<'_>) -> Self {
         let mark = session.survey().mark.clone();
-        let end = mark.last.iter().map(|&id| Anchor { id, checksum: None }).collect();
+        let recorder = Self::at(&mark);
         session.progress.send_modify(|progress| {
             progress.chain_start = mark.position();
             progress.marks = [mark].into();
         });
-        Self::new(end)
+        recorder
     }
 
     /// Continues after the last segment of the session's history, if there is an intact one.
@@ -114,7 +124,7 @@ impl Recorder {
         session.progress.send_modify(|progress| {
             progress.chain_start = chain.segments[0].first;
             progress.base = chain.bases.last().copied();
-            progress.recorded_until = last.until;
+            progress.last_segment = Some(last);
             progress.marks[0].absorb(segment.header.last_mark());
         });
         Self::new(segment.end)
@@ -138,6 +148,7 @@ impl Recorder {
                     );
                     self.flush_until_done(session).await;
                     *self = Self::begin_chain(session);
+                    session.mark_last_base().await;
                     continue;
                 }
             };
@@ -164,14 +175,17 @@ impl Recorder {
     }
 
     fn is_due(&self, session: &Session<'_>) -> bool {
-        let interval = match (self.has_changes, session.archiver.source.is_cluster()) {
+        let interval = match (self.has_changes, session.survey().has_several_shards()) {
             (false, _) => IDLE_INTERVAL,
             (true, false) => SEGMENT_INTERVAL,
             (true, true) => Duration::ZERO,
         };
+        // A base cannot be restored without a mark after it.
         let progress = session.progress.borrow();
-        // A base cannot be restored without a mark.
-        let completes_base = progress.base.is_some_and(|base| base.time > progress.recorded_until);
+        let new_base = progress.base.filter(|_| progress.base_mark.is_some());
+        let completes_base = new_base.zip(self.marks.last()).is_some_and(|(base, mark)| {
+            (base.position, base.time) <= (mark.position(), mark.until())
+        });
         completes_base || self.stored_at.is_none_or(|at| session.env.clock.now() >= at + interval)
     }
 
@@ -246,10 +260,7 @@ impl Recorder {
         };
         let written = write.await;
         upload.end(written).await?;
-        session.progress.send_modify(|progress| {
-            progress.recorded_until = name.until;
-            progress.update_restorable();
-        });
+        session.progress.send_modify(|progress| progress.add_segment(name));
         Ok(Self { stored_at, fetch_timeout: self.fetch_timeout, ..Self::new(self.end) })
     }
 

@@ -31,7 +31,8 @@ struct Failing {
 
 impl Retry {
     pub(super) fn new(archiver: &Archiver, action: &'static str, max_delay: Duration) -> Self {
-        let (env, log) = (archiver.archive.runtime.env(), archiver.log.clone());
+        let env = archiver.archive.runtime.env();
+        let log = archiver.log.clone();
         Self { env, log, action, max_delay, failing: None }
     }
 
@@ -42,7 +43,8 @@ impl Retry {
         let failing = self.failing.get_or_insert(first);
         if now >= failing.warn_at {
             slog::warn!(self.log, "cannot {}, retrying: {error}", self.action);
-            (failing.warn_at, failing.has_warned) = (now + WARNING_INTERVAL, true);
+            failing.warn_at = now + WARNING_INTERVAL;
+            failing.has_warned = true;
         }
         let delay = failing.delay.min(self.max_delay);
         failing.delay = 2 * delay;

@@ -115,7 +115,8 @@ impl StorePath {
             let chunk = contents.try_next().await?;
             buffer.extend_from_slice(chunk.as_deref().unwrap_or_default());
             if buffer.len() >= CHUNK_BYTES || chunk.is_none() {
-                let (file, bytes) = (Arc::clone(&file), std::mem::take(&mut buffer));
+                let file = Arc::clone(&file);
+                let bytes = std::mem::take(&mut buffer);
                 let len = bytes.len() as u64;
                 on_disk(runtime, path, move |_, _| file.write_at(offset, &bytes)).await?;
                 offset += len;

@@ -98,6 +98,7 @@ pub(super) struct World<S: Sharded> {
     /// The number of zones. With 0, the machines name no zone.
     pub(super) zones: usize,
     pub(super) settings: Settings,
+    pub(super) options: NodeOptions,
     pub(super) workload: Workload<S::Api>,
     /// A write guard pauses the clients.
     pub(super) clients: Arc<RwLock<()>>,
@@ -134,6 +135,7 @@ impl<S: Sharded> World<S> {
             members: Vec::new(),
             zones: 0,
             settings: Settings::default(),
+            options: options(),
             workload,
             clients: Arc::default(),
             remote_client: None,
@@ -160,8 +162,12 @@ impl<S: Sharded> World<S> {
 
     pub(super) fn start_runtime(&mut self, node: usize) -> Runtime {
         let wrappers = MachineWrappers { machine: node, histories: &self.histories };
-        let runtime =
-            self.site.start(node, &self.machines[node].disk, options().runtime, &wrappers);
+        let runtime = self.site.start(
+            node,
+            &self.machines[node].disk,
+            self.options.runtime.clone(),
+            &wrappers,
+        );
         self.machines[node].runtime.insert(runtime).clone()
     }
 
@@ -186,7 +192,7 @@ impl<S: Sharded> World<S> {
             .seeds(&seeds(&self.members))
             .zone(&zone)
             .data_dir(machine.dir.path())
-            .options(options())
+            .options(self.options.clone())
             .runtime(&runtime);
         let exit = Arc::clone(&machine.exit);
         let watch_deletions =

@@ -7,9 +7,9 @@ use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, Term};
 
 use super::Store;
 use super::database::header;
-use crate::backup::counted::Counted;
 use crate::command::{Payload, app_version_of, decode_payload, initial_library_state};
 use crate::service::backup_dir::{self, BackupWriter};
+use crate::service::counted::Counted;
 use crate::state_machine::log_file::{self, LOG_FILE, LogFile};
 use crate::state_machine::{
     DATABASE_FILE, FileReader, LIBRARY_STATE_FILE, Position, SnapshotReader,

@@ -91,7 +91,8 @@ impl Search {
         self.count += 1;
         let omitted = writes.drain(MAX_WRITES.min(writes.len())..).count();
         let ArchivedEntry { history, shard, index, .. } = *entry;
-        let (start, time) = (*entry.between.start(), *entry.between.end());
+        let start = *entry.between.start();
+        let time = *entry.between.end();
         let distance = self.around.clamp(start, time).distance(self.around);
         let order = if time <= self.around { -(self.count as i64) } else { self.count as i64 };
         self.nearest
@@ -118,7 +119,8 @@ impl Admin {
         let (archive, catalog, shard) = self.open_archive(&args.archive, group, bar).await?;
         let end = catalog.end().ok_or_else(|| Failure::invalid("the archive has no log yet"))?;
         let around = args.around.map_or(end, |time| time.resolve(now));
-        let (from, until) = (around.minus(args.within), around.plus(args.within).min(end));
+        let from = around.minus(args.within);
+        let until = around.plus(args.within).min(end);
         if from > end {
             return Err(Failure::invalid(format!("the archive ends at {end}, before {from}")));
         }
@@ -146,7 +148,8 @@ impl Admin {
             gaps.map(|gap| format!("After {}, {}.", gap.after, gap.cause)).collect();
 
         let entries: Vec<_> = found.iter().map(|entry| to_json(entry, is_cluster)).collect();
-        let (from, until) = (from.to_string(), until.to_string());
+        let from = from.to_string();
+        let until = until.to_string();
         let json =
             json!({ "entries": entries, "total": search.count, "from": from, "until": until });
         let hint = (!warnings.is_empty()).then(|| warnings.join("\n"));

@@ -82,8 +82,7 @@ fn extract(
 }
 
 fn restore_random_mark(world: &mut World<Ledger>, archive: &Archive, record: &Record) -> Check {
-    let lister = archive.clone();
-    let periods = world.block_on(async move { lister.catalog().await })?.unwrap().periods();
+    let periods = catalog(world, archive)?.periods();
     let period = world.rng.choose(&periods);
     let time = Time(period.from.0 + world.rng.below(period.until.0 - period.from.0 + 1));
     let dir = format!("/extracted-{}", world.now().as_millis());
@@ -110,13 +109,34 @@ fn restore_random_mark(world: &mut World<Ledger>, archive: &Archive, record: &Re
     Ok(())
 }
 
-fn run_seed(seed: u64) {
+/// Checks that no entry is missing, and that one shard can be extracted.
+fn check_complete(world: &mut World<Ledger>, archive: &Archive, record: &Record) -> Check {
+    assert_eq!(catalog(world, archive)?.base_count(), 1);
+    let is_of_last_shard = |write: &&Write| write.shard == 2;
+    let entries =
+        record.writes.iter().filter(is_of_last_shard).filter_map(|write| write.acknowledged);
+    let entries: Vec<_> = entries.collect();
+    let (_, id) = entries[entries.len() / 2];
+    let shard = extract(world, archive, Goal::Before(2, id.index), "/shard")?;
+    assert_eq!(shard.last, [LogIndex(id.index.0 - 1)]);
+    Ok(())
+}
+
+fn catalog(world: &mut World<Ledger>, archive: &Archive) -> Check<jraft_archive::Catalog> {
+    let archive = archive.clone();
+    Ok(world.block_on(async move { archive.catalog().await })?.unwrap())
+}
+
+fn run_seed(seed: u64, has_short_log: bool) {
     let record = Arc::new(Mutex::new(Record::default()));
     let recorded = Arc::clone(&record);
     let sim = ClusterSim::<Ledger>::new(move |cluster, mut rng| {
         write_chain(cluster, rng.below(u64::MAX), Arc::clone(&recorded))
     });
     sim.run_script(seed, move |world| {
+        if !has_short_log {
+            world.options.raft.log_retention_bytes = 1 << 20;
+        }
         world.create(3, 3)?;
         record.lock().env = Some(world.operator().env());
         let archive = archive_under_faults(world)?;
@@ -125,18 +145,26 @@ fn run_seed(seed: u64) {
         let record = std::mem::take(&mut *record.lock());
         assert!(record.writes.len() > 100);
 
-        let is_of_last_shard = |write: &&Write| write.shard == 2;
-        let entries =
-            record.writes.iter().filter(is_of_last_shard).filter_map(|write| write.acknowledged);
-        let entries: Vec<_> = entries.collect();
-        let (_, id) = entries[entries.len() / 2];
-        let shard = extract(world, &archive, Goal::Before(2, id.index), "/shard")?;
-        assert_eq!(shard.last, [LogIndex(id.index.0 - 1)]);
+        if has_short_log {
+            let catalog = catalog(world, &archive)?;
+            assert!(catalog.gaps().len() > 1 && catalog.base_count() <= 5, "{catalog:?}");
+        } else {
+            check_complete(world, &archive, &record)?;
+        }
         (0..2).try_for_each(|_| restore_random_mark(world, &archive, &record))
     });
 }
 
 #[test]
 fn marks_are_one_instant_that_the_record_allows() {
-    crate::settings::seeds().unwrap_or(1..2).for_each(run_seed);
+    crate::settings::seeds()
+        .unwrap_or(1..2)
+        .for_each(|seed| run_seed(seed, /* has_short_log */ false));
+}
+
+#[test]
+fn bases_can_be_restored_if_the_log_has_a_gap_at_each_mark() {
+    crate::settings::seeds()
+        .unwrap_or(1..2)
+        .for_each(|seed| run_seed(seed, /* has_short_log */ true));
 }

@@ -71,7 +71,8 @@ impl ArchiveClient {
         timeout: Duration,
     ) -> Result<Batch, FetchError> {
         let process = request.member.endpoint().clone();
-        let (after, last) = (request.after.id, request.last);
+        let after = request.after.id;
+        let last = request.last;
         let is_requested =
             |batch: &Batch| batch.after() == after && batch.last().index <= last.index;
         match self.call(&process, &ArchiveRequest::Entries(request), timeout).await {
