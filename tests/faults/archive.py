@@ -51,7 +51,7 @@ class Site:
 
     def start_server(self):
         options = [f"--addr={self.address}", f"--auth-key={','.join(KEYS.values())}"]
-        options += ["--dir-cache-time=0s", "--config=", "--etag-hash="]
+        options += ["--config=", "--etag-hash="]
         self.processes.start("s3", [self.rclone, "serve", "s3", self.bucket.parent, *options])
         host, port = self.address.split(":")
 
@@ -60,6 +60,13 @@ class Site:
                 return True
 
         check(becomes_true(is_listening, 30), "rclone does not listen")
+
+    @contextlib.contextmanager
+    def changing_bucket(self):
+        """The server caches its listings, so its files are changed while it is stopped."""
+        self.processes.stop("s3")
+        yield
+        self.start_server()
 
     def start_archiver(self, archive=ARCHIVE):
         words = [self.group.programs / "jraft-admin", self.group.peers, "archive", "run", archive]
@@ -243,11 +250,13 @@ def check_backups(site, rows):
         check(restored(query) == original(query), "the restored rows differ")
 
     folder = site.bucket / place.removeprefix("s3://bucket/")
-    os.truncate(folder / "database", 9 << 20)
+    with site.changing_bucket():
+        os.truncate(folder / "database", 9 << 20)
     for words in ["verify-backup", place], ["copy-backup", place, copy]:
         site.check_refused(words, f"{place}/database")
     site.check_refused(["verify-backup", copy], "not a complete backup")
-    (folder / "__raft_snapshot_meta").unlink()
+    with site.changing_bucket():
+        (folder / "__raft_snapshot_meta").unlink()
     site.check_refused(["verify-backup", place], "is not a complete backup")
 
 
@@ -270,8 +279,9 @@ def check_long_listing(site):
     site.processes.stop("archiver", how=signal.SIGTERM)
     before = site.run("archive", "status", ARCHIVE)
     [log] = site.bucket.glob("counters/*/log")
-    for number in range(2500):
-        (log / f"{0:016}-{0:016}-{number}-{number}-00000000").write_text("old")
+    with site.changing_bucket():
+        for number in range(2500):
+            (log / f"{0:016}-{0:016}-{number}-{number}-00000000").write_text("old")
     after = site.run("archive", "status", ARCHIVE)
     check(after["segments"] == before["segments"] + 2500, f"the listing is incomplete: {after}")
 

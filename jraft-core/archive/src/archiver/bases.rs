@@ -37,8 +37,10 @@ impl Session<'_> {
     pub(super) async fn take_bases(&self) -> Infallible {
         let mut retry = Retry::new(self.archiver, "take a base", MAX_DOWNLOAD_DELAY);
         let mut pause = Duration::ZERO;
-        loop {
+        if !self.progress.borrow().needs_base() {
             self.prune().await;
+        }
+        loop {
             let stored_at = self.env.clock.now();
             self.wait_until(Progress::needs_base).await;
             // Frequent gaps must not keep the leaders exporting, and fill the archive with bases.
@@ -56,6 +58,7 @@ impl Session<'_> {
             }
             retry.on_success();
             self.mark_last_base().await;
+            self.prune().await;
         }
     }
 
