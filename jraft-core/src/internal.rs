@@ -69,6 +69,8 @@ pub mod health {
 
 /// What `jraft-archive` needs to follow a group's log, and to join it with a backup.
 pub mod archive {
+    pub use jraft_spi::advice::{ARCHIVE_FILE, IS_ARCHIVE};
+
     pub use crate::app::without_marks;
     #[cfg(feature = "wal")]
     pub use crate::backup::extension::Extension;

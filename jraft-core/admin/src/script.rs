@@ -61,6 +61,25 @@ pub(crate) fn read(input: impl Read) -> Result<String, ReadError> {
     Err(ReadError::Line(line, problem))
 }
 
+/// Returns the commands that run a script of any size in parts, while `group` serves requests.
+pub(crate) fn describe_split(
+    peers: &Configuration,
+    group: &GroupId,
+    path: Option<&Path>,
+    encoding: &'static Encoding,
+) -> String {
+    let peers = quote(&peers.to_string());
+    let split = read_as_utf8(&format!("split -C {MAX_SCRIPT_BYTES} - \"$parts\"/"), path, encoding);
+    let save = if path.is_none() { "save it as script.sql, and " } else { "" };
+    format!(
+        "Split it into several scripts, each of which is a transaction. If each statement is one \
+         line, and none is BEGIN, {save}run:\n\n  \
+         (set -e; parts=$(mktemp -d); {split}\n   \
+         for part in \"$parts\"/*; do jraft-admin {peers} -g {group} sql --write -f \"$part\"; done\n   \
+         rm -r \"$parts\")"
+    )
+}
+
 /// Returns the commands that apply a script of any size to the database of `group`.
 pub(crate) fn describe_bulk_load(
     peers: &Configuration,
@@ -69,16 +88,11 @@ pub(crate) fn describe_bulk_load(
     encoding: &'static Encoding,
 ) -> String {
     let peers = quote(&peers.to_string());
-    let file = path.map_or_else(|| "script.sql".to_owned(), |path| quote(&path.to_string_lossy()));
     let sqlite3 = "sqlite3 -bail -cmd 'PRAGMA foreign_keys=ON; PRAGMA synchronous=OFF' load.sqlite";
-    let load = if encoding == UTF_8 {
-        format!("{sqlite3} < {file}")
-    } else {
-        format!("iconv -f UTF-16 -t UTF-8 < {file} | {sqlite3}")
-    };
+    let load = read_as_utf8(sqlite3, path, encoding);
     let save = if path.is_none() { "save it as script.sql, " } else { "" };
     format!(
-        "Split it into several scripts, or apply it to a backup. For that, {save}stop the \
+        "\n\nOr apply it to a backup, as a whole. For that, {save}stop the \
          application's writes, and run:\n\n  \
          jraft-admin {peers} -g {group} backup before-load &&\n  \
          created=$(jraft-admin backup-to-sqlite before-load load.sqlite) &&\n  \
@@ -87,6 +101,16 @@ pub(crate) fn describe_bulk_load(
          Then stop all members, and start each with an empty data directory and \
          `recover_from(\"loaded\")`."
     )
+}
+
+/// Returns a shell command that runs `command` with the script as its input.
+fn read_as_utf8(command: &str, path: Option<&Path>, encoding: &'static Encoding) -> String {
+    let file = path.map_or_else(|| "script.sql".to_owned(), |path| quote(&path.to_string_lossy()));
+    if encoding == UTF_8 {
+        format!("{command} < {file}")
+    } else {
+        format!("iconv -f UTF-16 -t UTF-8 < {file} | {command}")
+    }
 }
 
 /// Quotes `word` for a POSIX shell.

@@ -12,7 +12,7 @@ use jraft_core::admin::{SqlResult, SqlStatement, SqlTable, SqlValue};
 use serde_json::{Value, json};
 
 use crate::admin::Admin;
-use crate::output::{Failure, Output, align, count_of};
+use crate::output::{Failure, Output, align, align_used_columns, count_of};
 use crate::progress;
 use crate::script::{self, ReadError};
 use crate::typed::parse_duration;
@@ -109,10 +109,11 @@ impl Admin {
         let source = path.map_or_else(|| "the input".into(), Path::to_string_lossy);
         let failure = Failure::invalid(format!("cannot read {source}: {error}"));
         let ReadError::TooLarge(encoding) = error else { return failure };
-        if self.selects_shards().await.unwrap_or(false) {
-            return failure.hint("Split it into several scripts, each of which is a transaction.");
+        let mut hint = script::describe_split(&self.peers, group, path, encoding);
+        if !self.selects_shards().await.unwrap_or(false) {
+            hint += &script::describe_bulk_load(&self.peers, group, path, encoding);
         }
-        failure.hint(script::describe_bulk_load(&self.peers, group, path, encoding))
+        failure.hint(hint)
     }
 }
 
@@ -126,24 +127,35 @@ fn output(result: &SqlResult, is_write: bool) -> Output {
 }
 
 fn dry_run_output(result: &SqlResult) -> Output {
-    let mut rows = vec![["NUMBER", "ROWS", "STATEMENT"].map(str::to_owned)];
-    for SqlStatement { number, text, changes, .. } in &result.statements {
+    let indirect_total = result.indirect_changes.unwrap_or_default();
+    let row = |number: String, changes: u64, indirect: u64, text: String| {
+        let indirect = if indirect_total == 0 { String::new() } else { indirect.to_string() };
+        [number, changes.to_string(), indirect, text]
+    };
+    let mut rows = vec![["NUMBER", "ROWS", "INDIRECT", "STATEMENT"].map(str::to_owned)];
+    let mut rest = [result.changes, indirect_total];
+    for SqlStatement { number, text, changes, indirect_changes, .. } in &result.statements {
         let text = escape_controls(&text.split_whitespace().collect::<Vec<_>>().join(" "));
-        rows.push([number.to_string(), changes.to_string(), text]);
+        rows.push(row(number.to_string(), *changes, *indirect_changes, text));
+        rest = [rest[0].saturating_sub(*changes), rest[1].saturating_sub(*indirect_changes)];
     }
-    let listed: u64 = result.statements.iter().map(|statement| statement.changes).sum();
-    if let rest @ 1.. = result.changes.saturating_sub(listed) {
-        rows.push([String::new(), rest.to_string(), "(the later statements)".to_owned()]);
+    if rest != [0, 0] {
+        rows.push(row(String::new(), rest[0], rest[1], "(the later statements)".to_owned()));
     }
 
     let mut output = output(result, /* is_write */ false);
-    let total =
-        format!("would change {}; nothing changed", count_of(result.changes as usize, "row"));
-    let table =
-        if rows.len() > 1 { align(&rows, |column| column < 2).join("\n") } else { String::new() };
+    let mut total = format!("would change {}", count_of(result.changes as usize, "row"));
+    if indirect_total > 0 {
+        total +=
+            &format!(", and {indirect_total} through foreign keys, triggers or virtual tables");
+    }
+    total += "; nothing changed";
+    let lines = if rows.len() > 1 { align_used_columns(rows, |column| column < 3) } else { vec![] };
+    let table = lines.join("\n");
     let sections = [output.text, table, total].into_iter().filter(|section| !section.is_empty());
     output.text = sections.collect::<Vec<_>>().join("\n\n");
     output.json["statements"] = json!(result.statements);
+    output.json["indirect_changes"] = indirect_total.into();
     output.json["dry_run"] = true.into();
     output
 }

@@ -155,10 +155,53 @@ fn dry_run_counts_the_rows_of_each_statement_and_changes_nothing() {
     let many = dry_run(&"INSERT INTO notes(text) VALUES('a');".repeat(2000));
     assert!(many.contains("1800  (the later statements)\n\nwould change 2000 rows"), "{many}");
     assert!(dry_run("INSERT INTO tags VALUES(9)").contains("FOREIGN KEY"));
+    let cascades =
+        "CREATE TABLE links(a REFERENCES notes ON DELETE CASCADE, b PRIMARY KEY) WITHOUT ROWID;
+        CREATE TABLE views(note REFERENCES notes ON DELETE SET NULL);
+        CREATE VIRTUAL TABLE words USING fts5(text); INSERT INTO words VALUES('a'), ('b');
+        INSERT INTO links VALUES(1, 1), (1, 2), (2, 3); INSERT INTO views VALUES(1), (2);
+        DELETE FROM notes WHERE id = 1; DELETE FROM notes RETURNING id";
+    let table = dry_run(cascades);
+    for line in ["5     3         0  INS", "7     1         3  DEL", "8     1         2  DEL"] {
+        assert!(table.contains(line), "{table}");
+    }
+    assert!(table.contains(" through foreign keys, triggers or virtual tables;"), "{table}");
     assert!(run(&["--dry-run", "DELETE FROM notes"]).contains("--write"));
 
     assert_eq!(run(&["SELECT group_concat(id) AS ids FROM notes"]), "ids\n1,2\n(1 row)\n");
     assert!(run(&["--write", script]).ends_with("changed 3 rows\n"));
     assert_eq!(run(&["SELECT group_concat(id) AS ids FROM notes"]), "ids\n1\n(1 row)\n");
+    block_on(member.shutdown()).unwrap();
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn commands_in_the_error_of_a_large_script_run_it_in_parts() {
+    let world = World::with_tcp();
+    let dir = tempfile::tempdir().unwrap();
+    let [me] = world.addresses();
+    let builder = RaftGroupService::builder("notes", &*me).initial_conf(&*me);
+    let builder = builder.data_dir(dir.path().join("data"));
+    let member =
+        block_on(builder.runtime(&world.runtime().build().unwrap()).start_stored(Notes)).unwrap();
+    block_on(member.handle().propose(())).unwrap();
+    let sql = || {
+        let mut command = admin_command();
+        command.args([&me, "-g", "notes", "sql"]);
+        command
+    };
+    let file = dir.path().join("ann's rows.sql");
+    let insert = format!("INSERT INTO notes(text) VALUES('{}');\n", "é".repeat(400));
+    std::fs::write(&file, insert.repeat(3000)).unwrap();
+
+    let error = process::run(sql().args(["--write", "--file"]).arg(&file)).stderr;
+    let error = String::from_utf8(error).unwrap();
+    let commands = error.split("\n\n").find(|part| part.contains("split -C")).unwrap();
+    let commands = commands.replace("jraft-admin", env!("CARGO_BIN_EXE_jraft-admin"));
+    let mut shell = std::process::Command::new("sh");
+    let output = process::run(shell.env("TMPDIR", dir.path()).args(["-c", &commands]));
+    assert!(output.status.success(), "{output:?}");
+    let count = process::run(sql().arg("SELECT count(*) AS n FROM notes")).stdout;
+    assert_eq!(String::from_utf8(count).unwrap(), "   n\n3000\n(1 row)\n");
     block_on(member.shutdown()).unwrap();
 }

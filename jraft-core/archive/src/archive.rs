@@ -1,6 +1,8 @@
 //! Opens and creates an archive.
 
-use futures_util::TryStreamExt;
+use std::fmt;
+
+use jraft_core::internal::archive::ARCHIVE_FILE;
 use jraft_core::internal::{Format, decode_json, encode_json};
 use jraft_core::{GroupId, Runtime};
 use serde::{Deserialize, Serialize};
@@ -9,17 +11,45 @@ use crate::catalog::Catalog;
 use crate::error::{Error, Result};
 use crate::store::{StorePath, Upload};
 
-/// [`DESCRIPTOR`] and each segment state their version.
+/// [`ARCHIVE_FILE`] and each segment state their version.
 pub(crate) const FORMAT: Format = Format::new("archive", 1..=1);
-const DESCRIPTOR: &str = "archive.json";
 /// What the root of a new ext4 file system contains.
 const LOST_AND_FOUND: &str = "lost+found";
 
 #[derive(Serialize, Deserialize)]
 struct Descriptor {
     format: u8,
-    /// `None` for a cluster.
-    group: Option<GroupId>,
+    #[serde(flatten)]
+    subject: Subject,
+}
+
+/// What an archive belongs to. A restore keeps this name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Subject {
+    /// A group that is no shard.
+    Group(GroupId),
+    /// All shards of a cluster.
+    Cluster(String),
+}
+
+impl Subject {
+    /// Returns the group, or `None` for a cluster.
+    pub const fn group(&self) -> Option<&GroupId> {
+        match self {
+            Self::Group(name) => Some(name),
+            Self::Cluster(_) => None,
+        }
+    }
+}
+
+impl fmt::Display for Subject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Group(name) => write!(f, "group {name}"),
+            Self::Cluster(name) => write!(f, "cluster {name}"),
+        }
+    }
 }
 
 /// The archive of one group or one cluster.
@@ -27,7 +57,7 @@ struct Descriptor {
 pub struct Archive {
     pub(crate) runtime: Runtime,
     pub(crate) root: StorePath,
-    group: Option<GroupId>,
+    subject: Subject,
 }
 
 impl Archive {
@@ -36,30 +66,31 @@ impl Archive {
     /// # Errors
     /// Fails if there is none, if it cannot be read, or if it is from a newer build.
     pub async fn open(runtime: &Runtime, root: StorePath) -> Result<Self> {
-        if !root.children().await?.iter().any(|name| name == DESCRIPTOR) {
+        if !root.children().await?.iter().any(|name| name == ARCHIVE_FILE) {
             return Err(Error::Invalid(format!(
-                "{root} is not an archive: it has no {DESCRIPTOR}"
+                "{root} is not an archive: it has no {ARCHIVE_FILE}"
             )));
         }
-        let file = root.join(DESCRIPTOR);
-        let json = file.open().await?.1.try_collect::<Vec<_>>().await?.concat();
-        let Descriptor { group, .. } = decode_json(&json, &FORMAT)
+        let file = root.join(ARCHIVE_FILE);
+        let json = file.read().await?;
+        let Descriptor { subject, .. } = decode_json(&json, &FORMAT)
             .map_err(|error| file.damage(format!("is unusable: {error}")))?;
-        Ok(Self { runtime: runtime.clone(), root, group })
+        Ok(Self { runtime: runtime.clone(), root, subject })
     }
 
-    /// Opens or creates the archive of `group`, or with `None` that of a cluster.
+    /// Opens or creates the archive of `subject`.
     ///
     /// # Errors
     /// Fails like [`open`](Self::open), and if `root` has anything else.
     pub async fn open_or_create(
         runtime: &Runtime,
         root: StorePath,
-        group: Option<&GroupId>,
+        subject: &Subject,
     ) -> Result<Self> {
         if root.children().await?.iter().all(|name| name == LOST_AND_FOUND) {
-            let json = encode_json(&Descriptor { format: FORMAT.newest(), group: group.cloned() })?;
-            let mut upload = Upload::new(root.join(DESCRIPTOR), json.len() as u64);
+            let json =
+                encode_json(&Descriptor { format: FORMAT.newest(), subject: subject.clone() })?;
+            let mut upload = Upload::new(root.join(ARCHIVE_FILE), json.len() as u64);
             let written = upload.write(json.into()).await;
             upload.end(written).await?;
         }
@@ -67,23 +98,45 @@ impl Archive {
             Error::Invalid(message) => Error::Invalid(format!("{message}, and is not empty")),
             error => error,
         })?;
-        if archive.group() != group {
+        if archive.subject != *subject {
             let root = &archive.root;
-            let subject = archive.subject();
-            let message = format!("{root} is the archive of {subject}: choose another place");
+            let owner = &archive.subject;
+            let message =
+                format!("{root} is the archive of {owner}, not of {subject}: choose another place");
             return Err(Error::Invalid(message));
         }
         Ok(archive)
     }
 
-    /// Returns the group, or `None` for a cluster.
-    pub const fn group(&self) -> Option<&GroupId> {
-        self.group.as_ref()
+    /// Fails if the archive is gone. A write would then fill the mount point of its volume, or an
+    /// emptied bucket, with segments that continue nothing.
+    pub(crate) async fn check_is_present(&self) -> Result<()> {
+        self.root.join(ARCHIVE_FILE).read().await.map(drop).map_err(|error| match error {
+            Error::Damaged { .. } => Error::Store(format!(
+                "{error}. Bring the archive back, or restart the archiver to create a new one"
+            )),
+            error => error,
+        })
     }
 
-    /// Returns "group NAME" or "a cluster".
-    pub fn subject(&self) -> String {
-        self.group().map_or_else(|| "a cluster".to_owned(), |name| format!("group {name}"))
+    /// Returns the group, or `None` for a cluster.
+    pub const fn group(&self) -> Option<&GroupId> {
+        self.subject.group()
+    }
+
+    /// Returns what it belongs to.
+    pub const fn subject(&self) -> &Subject {
+        &self.subject
+    }
+
+    /// Removes the object that `error` is about from `catalog`. Returns whether there is one.
+    pub(crate) fn exclude(&self, catalog: &mut Catalog, error: &Error) -> bool {
+        let Error::Damaged { place, .. } = error else { return false };
+        let is_intact = |name: String| !place.starts_with(&format!("{}/{name}", self.root));
+        let count = catalog.segments.len() + catalog.bases.len();
+        catalog.segments.retain(|name, _| is_intact(name.to_string()));
+        catalog.bases.retain(|name, _| is_intact(name.to_string()));
+        catalog.segments.len() + catalog.bases.len() < count
     }
 
     /// Lists the archive. This reads no object.

@@ -11,6 +11,9 @@ use crate::time::Time;
 /// A longer time without a mark is a gap. A mark is then too old to stand for a time within it.
 pub(crate) const MAX_MARK_DISTANCE: Duration = Duration::from_secs(60);
 
+/// The entries do not show which of these has begun a history.
+pub(crate) const NEW_HISTORY_CAUSES: &str = "a restore, a recovery or a new, empty group";
+
 /// The objects of an archive.
 #[derive(Debug, Default)]
 pub struct Catalog {
@@ -140,9 +143,10 @@ impl Catalog {
         last_of(selected)
     }
 
-    /// Returns the time of the last mark, whether or not that can be restored.
-    pub fn end(&self) -> Option<Time> {
-        self.last_segment(/* history */ None).map(|segment| segment.until)
+    /// Returns the times of the first and the last mark, whether or not those can be restored.
+    pub fn span(&self) -> Option<(Time, Time)> {
+        let start = self.segments.keys().map(|segment| segment.from).min();
+        start.zip(self.last_segment(/* history */ None).map(|segment| segment.until))
     }
 
     /// Returns the time of the newest state that can be restored.
@@ -189,7 +193,7 @@ fn cause(period: &Period, next_history: History, chains: &[Chain]) -> String {
             next.segments[0].first
         ),
         None if next_history != history => {
-            format!("a restore or a recovery has begun the history {next_history}")
+            format!("{NEW_HISTORY_CAUSES} has begun the history {next_history}")
         }
         None => "there are no marks, because no archiver has reached a leader".to_owned(),
     }

@@ -94,16 +94,6 @@ impl Archive {
         target.complete().await?;
         Ok(extracted)
     }
-
-    /// Removes the object that `error` is about from `catalog`. Returns whether there is one.
-    fn exclude(&self, catalog: &mut Catalog, error: &Error) -> bool {
-        let Error::Damaged { place, .. } = error else { return false };
-        let is_intact = |name: String| !place.starts_with(&format!("{}/{name}", self.root));
-        let count = catalog.segments.len() + catalog.bases.len();
-        catalog.segments.retain(|name, _| is_intact(name.to_string()));
-        catalog.bases.retain(|name, _| is_intact(name.to_string()));
-        catalog.segments.len() + catalog.bases.len() < count
-    }
 }
 
 /// Adds to the `error` of a damaged object what `catalog` can restore without that.

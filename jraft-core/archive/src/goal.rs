@@ -6,7 +6,7 @@ use jraft_core::internal::health::list;
 use jraft_core::{LogId, LogIndex};
 
 use crate::archive::Archive;
-use crate::catalog::{Catalog, Chain, MAX_MARK_DISTANCE, Period};
+use crate::catalog::{Catalog, Chain, MAX_MARK_DISTANCE, NEW_HISTORY_CAUSES, Period};
 use crate::error::{Error, Result};
 use crate::names::{History, SegmentName};
 use crate::segment::{Header, Mark, SegmentReader, position_of};
@@ -15,7 +15,7 @@ use crate::time::Time;
 /// Which state to extract.
 #[derive(Clone, Copy, Debug)]
 pub enum Goal {
-    /// That of the last mark.
+    /// That of the last mark of a history.
     End,
     /// That of the last mark without a write that began at or after this time.
     Until(Time),
@@ -88,7 +88,7 @@ impl Archive {
         match goal {
             Goal::End => self.find_end(catalog, &periods, last).await,
             Goal::Until(time) => self.find_time(catalog, &chains, time).await,
-            Goal::Before(shard, index) => self.find_entry(&chains, shard, index).await,
+            Goal::Before(shard, index) => self.find_entry(catalog, &chains, shard, index).await,
         }
     }
 
@@ -98,12 +98,12 @@ impl Archive {
         periods: &[Period],
         last: SegmentName,
     ) -> Result<Point> {
-        let has_end = |period: &&Period| period.history == last.history && period.last == last.last;
-        let Some(period) = periods.iter().rfind(has_end) else {
+        // The newest one may be a group that was created empty, after the loss of all disks.
+        check_one_history(catalog, periods.iter().map(|period| period.history))?;
+        if !periods.iter().any(|period| (period.history, period.last) == (last.history, last.last))
+        {
             return Err(not_restorable(catalog, periods, last.until));
-        };
-        let overlaps = |other: &&Period| other.until >= period.from && other.from <= period.until;
-        check_one_history(periods.iter().filter(overlaps).map(|other| other.history))?;
+        }
         let header = self.header(last).await?;
         Ok(Point::at_mark(last.history, &header, header.last_mark()))
     }
@@ -112,7 +112,7 @@ impl Archive {
         let has_time = |period: &Period| (period.from..=period.until).contains(&time);
         let fitting: Vec<_> =
             chains.iter().filter(|chain| chain.periods().iter().any(has_time)).collect();
-        check_one_history(fitting.iter().map(|chain| chain.history()))?;
+        check_one_history(catalog, fitting.iter().map(|chain| chain.history()))?;
 
         let mut points = Vec::new();
         for name in fitting.iter().flat_map(|chain| segments_around(chain, time)) {
@@ -126,7 +126,13 @@ impl Archive {
         Ok(Point { has_until: point.has_until.min(Some(time)), ..point })
     }
 
-    async fn find_entry(&self, chains: &[Chain], shard: usize, index: LogIndex) -> Result<Point> {
+    async fn find_entry(
+        &self,
+        catalog: &Catalog,
+        chains: &[Chain],
+        shard: usize,
+        index: LogIndex,
+    ) -> Result<Point> {
         let last = LogIndex(index.0.saturating_sub(1));
         let mut points = Vec::new();
         for chain in chains {
@@ -134,7 +140,7 @@ impl Archive {
             let has_base = |point: &Point| chain.bases[0].position <= point.base_limit;
             points.extend(Point::at_entry(chain.history(), &header, shard, last).filter(has_base));
         }
-        check_one_history(points.iter().map(|point| point.history))?;
+        check_one_history(catalog, points.iter().map(|point| point.history))?;
         points.pop().ok_or_else(|| self.no_such_entry(chains, index))
     }
 
@@ -194,15 +200,20 @@ fn segments_around(chain: &Chain, time: Time) -> impl Iterator<Item = SegmentNam
     by_writer.into_values()
 }
 
-fn check_one_history(histories: impl Iterator<Item = History>) -> Result<()> {
+fn check_one_history(catalog: &Catalog, histories: impl Iterator<Item = History>) -> Result<()> {
     let histories: BTreeSet<_> = histories.collect();
     if histories.len() <= 1 {
         return Ok(());
     }
+    let mut periods = catalog.periods();
+    periods.retain(|period| histories.contains(&period.history));
+    let describe = |Period { history, from, until, .. }| {
+        format!("\n  --history {history}   {from} to {until}")
+    };
     Err(Error::Invalid(format!(
-        "several histories have that state: {}. Choose one with `--history`; `archive status` \
-         shows their times",
-        list(histories)
+        "several histories fit. Each later one has begun with {NEW_HISTORY_CAUSES}, and may lack \
+         the data of the others. Choose one:{}\n",
+        periods.into_iter().map(describe).collect::<String>()
     )))
 }
 

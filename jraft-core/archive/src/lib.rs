@@ -29,7 +29,7 @@ mod source;
 mod store;
 mod time;
 
-pub use self::archive::Archive;
+pub use self::archive::{Archive, Subject};
 pub use self::archiver::Archiver;
 pub use self::catalog::{Catalog, Gap, Period};
 pub use self::error::{Error, Result};
@@ -38,7 +38,7 @@ pub use self::goal::Goal;
 pub use self::names::History;
 pub use self::scan::ArchivedEntry;
 pub use self::source::Source;
-pub use self::store::StorePath;
+pub use self::store::{LocalBackup, StorePath};
 pub use self::time::Time;
 
 /// Receives the bytes that have been copied so far, and their total.

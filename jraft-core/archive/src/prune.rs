@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::archive::Archive;
 use crate::catalog::Catalog;
 use crate::error::Result;
-use crate::names::{BaseName, SegmentName};
+use crate::names::{BaseName, History, SegmentName};
 use crate::store::is_last_file;
 use crate::time::Time;
 
@@ -24,10 +24,16 @@ struct Obsolete {
 }
 
 impl Archive {
-    /// Deletes what is not needed to restore the time of `keep` before `now`. Returns the numbers
-    /// of deleted bases and segments.
-    pub(crate) async fn prune(&self, now: Time, keep: Duration) -> Result<(usize, usize)> {
-        let catalog = self.catalog().await?;
+    /// Deletes what is not needed to restore the time of `keep` before `now`, of the history `own`
+    /// and of those that precede it. Returns the numbers of deleted bases and segments.
+    pub(crate) async fn prune(
+        &self,
+        own: History,
+        now: Time,
+        keep: Duration,
+    ) -> Result<(usize, usize)> {
+        let mut catalog = self.catalog().await?;
+        catalog.forget_concurrent_histories(own);
         let Obsolete { bases, segments } = catalog.obsolete(now, keep);
         for base in &bases {
             // An interruption must not leave something that looks complete.
@@ -42,6 +48,18 @@ impl Archive {
 }
 
 impl Catalog {
+    /// A history with marks after the start of `own` is that of another running group. Its archiver
+    /// may have to keep more.
+    fn forget_concurrent_histories(&mut self, own: History) {
+        let own_segments = self.segments.keys().filter(|segment| segment.history == own);
+        let start = own_segments.map(|segment| segment.from).min();
+        let later = self.segments.keys().filter(|segment| Some(segment.until) > start);
+        let mut concurrent: BTreeSet<_> = later.map(|segment| segment.history).collect();
+        concurrent.remove(&own);
+        self.segments.retain(|segment, _| !concurrent.contains(&segment.history));
+        self.bases.retain(|base, _| !concurrent.contains(&base.history));
+    }
+
     fn obsolete(&self, now: Time, keep: Duration) -> Obsolete {
         let cutoff = now.minus(keep);
         let chains = self.chains();

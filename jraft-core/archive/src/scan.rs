@@ -1,6 +1,6 @@
 //! Reads the commands of a time from an archive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use jraft_core::storage::EntryType;
 use crate::OnProgress;
 use crate::archive::Archive;
 use crate::catalog::Catalog;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::names::{History, SegmentName};
 use crate::segment::{Header, SegmentReader};
 use crate::time::Time;
@@ -35,40 +35,81 @@ pub struct ArchivedEntry<'a> {
 }
 
 impl Archive {
-    /// Calls `visit` once for each command that may have committed during `times`.
+    /// Calls `visit` once for each command that may have committed during `times`. Returns the
+    /// errors of the damaged segments, whose commands are missing unless another writer has them.
     ///
     /// # Errors
-    /// Fails if a segment cannot be read, or is corrupt.
+    /// Fails if the bucket or the directory cannot be read.
     pub async fn scan(
         &self,
-        catalog: &Catalog,
+        mut catalog: Catalog,
         times: RangeInclusive<Time>,
         on_progress: OnProgress<'_>,
-        mut visit: impl FnMut(ArchivedEntry<'_>),
+        visit: impl FnMut(ArchivedEntry<'_>),
+    ) -> Result<Vec<Error>> {
+        let mut scan = Scan { times, visit, visited: BTreeMap::new(), read: BTreeSet::new() };
+        let mut damage = Vec::new();
+        loop {
+            match scan.read_rest(self, &catalog, on_progress).await {
+                Ok(()) => return Ok(damage),
+                Err(error) if self.exclude(&mut catalog, &error) => damage.push(error),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+struct Scan<F> {
+    times: RangeInclusive<Time>,
+    visit: F,
+    /// The last entry of each shard that was visited. The segments of two writers overlap.
+    visited: BTreeMap<(History, usize), LogIndex>,
+    read: BTreeSet<SegmentName>,
+}
+
+impl<F: FnMut(ArchivedEntry<'_>)> Scan<F> {
+    async fn read_rest(
+        &mut self,
+        archive: &Archive,
+        catalog: &Catalog,
+        on_progress: OnProgress<'_>,
     ) -> Result<()> {
-        let selected = segments_during(catalog, &times);
+        let mut selected = segments_during(catalog, &self.times);
+        selected.retain(|name, _| !self.read.contains(name));
         let total = selected.keys().map(|name| catalog.segments[name]).sum();
-        let mut segments = SegmentReader::open_all(&self.root, selected.keys().copied());
-        let mut visited = BTreeMap::<(History, usize), LogIndex>::new();
+        let mut segments = SegmentReader::open_all(&archive.root, selected.keys().copied());
         let mut done = 0;
-        while let Some(mut segment) = segments.try_next().await? {
-            let history = segment.name.history;
-            let since = selected[&segment.name];
-            while let Some((shard, batch)) = segment.next().await? {
-                let header = &segment.header;
-                let last = visited.entry((history, shard)).or_default();
-                for entry in batch.entries().filter(|entry| entry.kind == EntryType::Data) {
-                    let index = entry.id.index;
-                    let between = times_around(header, shard, index, since);
-                    if index > *last && overlap(&between, &times) {
-                        let application = &header.application;
-                        let data = entry.data;
-                        visit(ArchivedEntry { history, shard, index, between, application, data });
-                        *last = index;
-                    }
+        while let Some(segment) = segments.try_next().await? {
+            let name = segment.name;
+            self.read_segment(segment, selected[&name]).await?;
+            self.read.insert(name);
+            done += catalog.segments[&name];
+            on_progress(done, total);
+        }
+        Ok(())
+    }
+
+    /// `since` is the time of the mark before `segment`.
+    async fn read_segment(&mut self, mut segment: SegmentReader, since: Time) -> Result<()> {
+        let history = segment.name.history;
+        while let Some((shard, batch)) = segment.next().await? {
+            let application = &segment.header.application;
+            let last = self.visited.entry((history, shard)).or_default();
+            for entry in batch.entries().filter(|entry| entry.kind == EntryType::Data) {
+                let index = entry.id.index;
+                let between = times_around(&segment.header, shard, index, since);
+                if index > *last && overlap(&between, &self.times) {
+                    let data = entry.data;
+                    (self.visit)(ArchivedEntry {
+                        history,
+                        shard,
+                        index,
+                        between,
+                        application,
+                        data,
+                    });
+                    *last = index;
                 }
-                done += batch.bytes().len() as u64;
-                on_progress(done, total);
             }
         }
         Ok(())

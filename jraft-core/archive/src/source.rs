@@ -93,7 +93,7 @@ impl Source {
         Self { runtime: runtime.clone(), client: ArchiveClient::new(runtime), seeds, group }
     }
 
-    /// Finds the leaders through the seeds, or else through the members of `earlier`, and takes a
+    /// Finds the leaders through the voters of `earlier`, or else through the seeds, and takes a
     /// mark. `hold_id` must be new.
     pub(crate) async fn discover(
         &self,
@@ -101,13 +101,23 @@ impl Source {
         hold_id: u64,
         archive_age: Duration,
     ) -> Result<Survey> {
-        let leaders = match (self.find_leaders(&self.seeds).await, earlier) {
-            (Err(error), Some(earlier)) => {
-                self.find_leaders(&earlier.voters()).await.or(Err(error))
-            }
-            (result, _) => result,
+        let survey_seeds =
+            async || self.survey(self.find_leaders(&self.seeds).await?, hold_id, archive_age).await;
+        let Some(earlier) = earlier else { return survey_seeds().await };
+        let error = match self.find_leaders(&earlier.voters()).await {
+            Ok(leaders) => return self.survey(leaders, hold_id, archive_age).await,
+            Err(error) => error,
         };
-        self.survey(leaders?, hold_id, archive_age).await
+        // The address of a former member may be reused, as for the rehearsal of a restore.
+        match survey_seeds().await {
+            Ok(survey) if survey.histories() == earlier.histories() => Ok(survey),
+            Ok(_) => Err(Error::Invalid(format!(
+                "{error}. The leader of {} has another history: if it has replaced the archived \
+                 members, restart the archiver",
+                self.seeds
+            ))),
+            Err(_) => Err(error),
+        }
     }
 
     /// Takes a mark from the leaders of `earlier`.

@@ -5,6 +5,12 @@
 
 use crate::ProblemKind;
 
+/// The file by which an archive is recognized.
+pub const ARCHIVE_FILE: &str = "archive.json";
+/// Follows the name of a place that has this file, but was expected to be a backup.
+pub const IS_ARCHIVE: &str =
+    "is an archive, not a backup: create one from it with `jraft-admin archive extract`";
+
 /// The response to one kind of problem. Each text consists of whole sentences.
 #[derive(Clone, Copy, Debug)]
 pub struct Advice {

@@ -16,6 +16,8 @@ pub(crate) const MAX_TIME_LIMIT: Duration = Duration::from_secs(3600);
 const VALUE_OVERHEAD_BYTES: usize = 9;
 /// The same for a table, without its columns and rows.
 const TABLE_OVERHEAD_BYTES: usize = 32;
+/// The most statements that a dry run lists. They take about half of the result of a write.
+const MAX_STATEMENTS: usize = 200;
 const MAX_STATEMENT_BYTES: usize = 80;
 
 /// Returns the name of the RPC. Each node of a process has its own.
@@ -65,8 +67,10 @@ pub struct SqlResult {
     /// In a dry run, the first 200 statements that can change rows. Otherwise empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub statements: Vec<SqlStatement>,
-    #[serde(skip)]
-    max_statements: usize,
+    /// In a dry run, the number of rows that triggers and foreign keys have changed, and that
+    /// virtual tables have changed in their own storage. Otherwise `None`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub indirect_changes: Option<u64>,
     #[serde(skip)]
     max_bytes: usize,
     #[serde(skip)]
@@ -83,6 +87,8 @@ pub struct SqlStatement {
     pub text: String,
     /// The number of rows, counted as in [`SqlResult::changes`].
     pub changes: u64,
+    /// The number of rows, counted as in [`SqlResult::indirect_changes`].
+    pub indirect_changes: u64,
 }
 
 /// The rows of one statement.
@@ -118,7 +124,7 @@ impl SqlResult {
             tables: Vec::new(),
             changes: 0,
             statements: Vec::new(),
-            max_statements: 0,
+            indirect_changes: None,
             max_bytes,
             bytes: 0,
         }
@@ -127,12 +133,11 @@ impl SqlResult {
     /// Like [`new`](Self::new), for a result that lists its statements.
     #[cfg(feature = "wal")]
     pub(crate) fn of_dry_run(max_bytes: usize) -> Self {
-        /// Their list takes less than half of the result of a write.
-        const MAX_STATEMENTS: usize = 200;
-        Self { max_statements: MAX_STATEMENTS, ..Self::new(max_bytes) }
+        Self { indirect_changes: Some(0), ..Self::new(max_bytes) }
     }
 
-    /// Counts the rows that the statement at position `number`, from 1, has changed.
+    /// Counts the rows that the statement at position `number`, from 1, has changed itself, and
+    /// [indirectly](Self::indirect_changes).
     ///
     /// # Errors
     /// Fails if the result exceeds its size limit.
@@ -141,12 +146,16 @@ impl SqlResult {
         number: usize,
         statement: &str,
         changes: u64,
+        indirect_changes: u64,
     ) -> Result<(), ApplyError> {
         self.changes += changes;
-        if self.statements.len() < self.max_statements {
+        let Some(indirect_total) = &mut self.indirect_changes else { return Ok(()) };
+        *indirect_total += indirect_changes;
+        if self.statements.len() < MAX_STATEMENTS {
             let text = &statement[..statement.floor_char_boundary(MAX_STATEMENT_BYTES)];
-            self.charge(TABLE_OVERHEAD_BYTES + 2 * VALUE_OVERHEAD_BYTES + text.len())?;
-            self.statements.push(SqlStatement { number, text: text.to_owned(), changes });
+            self.charge(2 * TABLE_OVERHEAD_BYTES + VALUE_OVERHEAD_BYTES + text.len())?;
+            let text = text.to_owned();
+            self.statements.push(SqlStatement { number, text, changes, indirect_changes });
         }
         Ok(())
     }

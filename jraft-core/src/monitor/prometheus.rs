@@ -84,8 +84,7 @@ impl Runtime {
 
 /// Returns whether the series of `family` are combined over the machines of a cluster.
 fn describes_cluster(family: &Family) -> bool {
-    ["groups", "archive_age_seconds"].contains(&&*family.name)
-        || family.name.starts_with("cluster_")
+    ["groups", "archive_age_seconds"].contains(&family.name) || family.name.starts_with("cluster_")
 }
 
 fn render(families: &[Family]) -> String {

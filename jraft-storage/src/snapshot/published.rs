@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use jraft_spi::advice::{ARCHIVE_FILE, IS_ARCHIVE};
 use jraft_spi::snapshot::{FileChecksum, SnapshotFile, SnapshotFiles, SnapshotTable, TABLE_NAME};
 use jraft_spi::storage::StorageError;
 
@@ -140,6 +141,10 @@ fn reject_nested_snapshots(disk: &dyn Disk, dir: &Path) -> Result<(), StorageErr
              with `jraft-admin sqlite-to-backup`"
         ))
     })?;
+    if names.iter().any(|name| name == ARCHIVE_FILE) && !names.iter().any(|name| name == TABLE_NAME)
+    {
+        return Err(StorageError::Other(format!("{} {IS_ARCHIVE}", dir.display())));
+    }
     let has_table = |path: &PathBuf| disk.exists(&path.join(TABLE_NAME)).is_ok_and(|exists| exists);
     let nested_dirs = names.iter().map(|name: &OsString| dir.join(name)).filter(has_table);
     let nested_dirs: Vec<String> = nested_dirs.map(|path| path.display().to_string()).collect();
@@ -150,7 +155,7 @@ fn reject_nested_snapshots(disk: &dyn Disk, dir: &Path) -> Result<(), StorageErr
     if names.iter().any(|name| name == "manifest.json") {
         return Err(StorageError::Other(format!(
             "{dir} is the backup of a sharded cluster, with a directory for each shard: restore it \
-             with `jraft-admin cluster restore`"
+             with `jraft-admin cluster restore`. To read one shard, name {dir}/shard-N"
         )));
     }
     Err(StorageError::Other(format!(

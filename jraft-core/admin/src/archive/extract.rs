@@ -40,11 +40,15 @@ pub(crate) struct ExtractArgs {
     until: Option<When>,
     /// Omit the entry with this index, as `archive log` shows it, and all later ones. In a cluster,
     /// this needs --group, and writes the backup of only that shard
-    #[arg(long, value_name = "INDEX", conflicts_with = "until")]
+    #[arg(long, value_name = "INDEX", conflicts_with = "until", value_parser = parse_index)]
     before: Option<u64>,
-    /// The history, if several have that time or index. `archive status` shows them
+    /// The history, if several fit, as after a restore. `archive status` shows them
     #[arg(long, value_name = "ID")]
     history: Option<History>,
+}
+
+fn parse_index(text: &str) -> Result<u64, &'static str> {
+    text.trim().parse().ok().ok_or("expected an index from `archive log`; a time needs `--until`")
 }
 
 impl Admin {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use jraft_archive::{Archive, Archiver, Source};
+use jraft_archive::{Archive, Archiver, Source, Subject};
 use jraft_core::internal::RuntimeExt;
 use jraft_core::{default_logger, shutdown_signal};
 use serde_json::json;
@@ -30,7 +30,8 @@ It exits with 1 if it cannot start. After that it retries for ever, and logs to 
 members keep nothing for it: if it falls behind their logs, it leaves a gap and takes a new backup.
 
 No command of a group waits for it, except during the milliseconds in which a backup begins. Those of
-a cluster also wait every 10 s, for at most 100 ms.";
+a cluster also wait for each mark, for at most 100 ms. That is every 10 s, or up to five times as often
+while marks fail.";
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct RunArgs {
@@ -49,11 +50,14 @@ fn parse_keep(text: &str) -> Result<Duration, &'static str> {
 
 impl Admin {
     pub(super) async fn run_archiver(&self, args: &RunArgs) -> Result<Output, Failure> {
-        let group = self.group_to_save().await?.map(|(name, _)| name);
+        let subject = match self.group_to_save().await? {
+            Some((name, _)) => Subject::Group(name),
+            None => Subject::Cluster(self.cluster()?.status().await?.name),
+        };
         let work_dir = WorkDir::create().map_err(jraft_archive::Error::Local)?;
         let archiver = Archiver {
-            archive: self.open_or_create(&args.archive, group.as_ref()).await?,
-            source: Source::new(&self.runtime, self.peers.clone(), group),
+            archive: self.open_or_create(&args.archive, &subject).await?,
+            source: Source::new(&self.runtime, self.peers.clone(), subject.group().cloned()),
             keep: args.keep,
             work_dir: work_dir.path().to_owned(),
             log: default_logger(slog::Level::Info),
@@ -66,14 +70,14 @@ impl Admin {
     async fn open_or_create(
         &self,
         place: &Place,
-        group: Option<&jraft_core::GroupId>,
+        subject: &Subject,
     ) -> jraft_archive::Result<Archive> {
         let Place::Local(dir) = place else {
-            return Archive::open_or_create(&self.runtime, place.open()?, group).await;
+            return Archive::open_or_create(&self.runtime, place.open()?, subject).await;
         };
         let new_dir = dir.clone();
         self.runtime.with_disk(move |disk| disk.create_dir_durable(&new_dir)).await??;
-        let archive = Archive::open_or_create(&self.runtime, place.open()?, group).await?;
+        let archive = Archive::open_or_create(&self.runtime, place.open()?, subject).await?;
         remove_unfinished(dir).map_err(|error| with_path(&error, dir))?;
         Ok(archive)
     }

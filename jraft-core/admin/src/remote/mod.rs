@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use indicatif::ProgressBar;
-use jraft_archive::StorePath;
+use jraft_archive::{LocalBackup, StorePath};
 use jraft_core::backup::Target;
 use jraft_core::internal::TargetExt;
 use object_store::local::LocalFileSystem;
@@ -89,9 +89,10 @@ impl Admin {
         let (folder, _work_dir, dir) = open_with_copy(bucket)?;
         folder.check_is_empty().await?;
         let output = write(&dir).await?;
+        let backup = LocalBackup::list(&self.runtime, &dir).await?;
         // A bucket has no lock, and that may have taken hours.
         folder.check_is_empty().await?;
-        folder.upload_backup(&self.runtime, &dir, &progress::of_copy(bar, "uploaded")).await?;
+        folder.upload_backup(&self.runtime, &backup, &progress::of_copy(bar, "uploaded")).await?;
         Ok(output)
     }
 
@@ -101,6 +102,7 @@ impl Admin {
         bar: &ProgressBar,
     ) -> Result<Output, Failure> {
         let original = args.from.open()?;
+        original.check_is_backup().await?;
         let copy = async |dir: &Path| {
             let target = Target::create(&self.runtime, dir).await?;
             let copy = target.staging_dir();

@@ -128,7 +128,18 @@ fn check_refusals(dir: &Path, me: &str) {
     expect(dir, &["archive", "status", "before"], 1, "is not an archive");
     expect(dir, &["archive", "status", "absent"], 1, "absent");
     expect(dir, &[me, "archive", "run", "before", "--keep", "1d"], 1, "is not empty");
-    expect(dir, &["copy-backup", "a", "new"], 1, "is not a complete backup");
+    for words in [
+        &["copy-backup", "a", "new"][..],
+        &["verify-backup", "a"],
+        &["backup-to-sqlite", "a", "new"],
+        &[me, "cluster", "restore", "a"],
+    ] {
+        expect(dir, words, 1, "archive extract");
+    }
+    assert!(!dir.join("new").exists());
+    expect(dir, &["archive", "extract", "a", "new", "--before", "09:14"], 2, "`--until`");
+    expect(dir, &["archive", "log", "a", "--around", "2h ago"], 1, "the archive begins at");
+    expect(dir, &["archive", "log", "a", "--contains", "drop"], 0, "within 15 s");
     std::fs::write(dir.join("before/jraft.log"), "").unwrap();
     expect(dir, &["copy-backup", "before", "new"], 1, "before/jraft.log");
     expect(dir, &["verify-backup", "new"], 1, "not a complete backup");

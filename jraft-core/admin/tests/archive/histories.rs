@@ -16,8 +16,11 @@ fn check_two_histories(site: &Site, old_numbers: &super::apps::Numbers) {
     let (_, dir) = site.extract(Goal::End, Some(old.history)).unwrap();
     assert_eq!(site.restore(&dir), *old_numbers);
 
+    let choices =
+        [old, new].map(|period| format!("--history {}   {}", period.history, period.from));
+    site.check_refused(Goal::End, &[&choices[0], &choices[1]]);
     let index = jraft_core::LogIndex(new.first + 1);
-    site.check_refused(Goal::Before(0, index), &["several histories", "`--history`"]);
+    site.check_refused(Goal::Before(0, index), &["several histories", &choices[0]]);
     let numbers = |history| site.restore(&site.extract(Goal::Before(0, index), history).unwrap().1);
     assert!(numbers(Some(old.history)).is_subset(old_numbers));
     assert!(numbers(Some(new.history)).is_subset(&site.numbers()));
@@ -41,6 +44,24 @@ fn restore_begins_a_new_history() {
 }
 
 #[test]
+fn group_that_restarts_empty_does_not_hide_its_old_data() {
+    let mut site = Site::new(Kind::App, 1);
+    let archiver = site.start_archiver(DAY);
+    site.write_for(12);
+    site.wait(2);
+    let old_numbers = site.numbers();
+    site.stop_all();
+    std::fs::remove_dir_all(site.data_dir(0)).unwrap();
+    site.start_all(/* backup */ None);
+    site.write_for(8);
+    site.stop_archiver(archiver);
+    assert_eq!(site.log.containing("they have lost their data").len(), 1);
+    site.check_refused(Goal::End, &["a new, empty group"]);
+    let old = site.catalog().periods()[0].history;
+    assert_eq!(site.restore(&site.extract(Goal::End, Some(old)).unwrap().1), old_numbers);
+}
+
+#[test]
 fn reset_peers_begins_a_new_history() {
     let mut site = Site::new(Kind::App, 3);
     let archiver = site.start_archiver(DAY);
@@ -59,6 +80,31 @@ fn reset_peers_begins_a_new_history() {
     site.write_for(8);
     site.stop_archiver(archiver);
     check_two_histories(&site, &old_numbers);
+}
+
+#[test]
+fn archiver_does_not_follow_another_group_at_the_address_of_its_seed() {
+    let mut site = Site::new(Kind::App, 3);
+    let archiver = site.start_archiver(DAY);
+    site.write_for(3);
+    let cli = CliService::new(&site.runtime(&site.members_clock));
+    let (group, seed) = (GROUP.parse().unwrap(), site.addresses[0].clone());
+    let members = site.addresses.join(",").parse().unwrap();
+    site.world.block_on(cli.remove_peer(&group, &members, &seed.parse().unwrap())).unwrap();
+    site.stop(0);
+    site.write_for(5);
+    let (rehearsal, _runtime) =
+        site.start_node(&seed, &seed, &site.new_path(), /* backup */ None);
+
+    site.stop_all();
+    site.wait(20);
+    assert_eq!(site.log.containing("has another history").len(), 1);
+    (1..3).for_each(|member| site.start(member, /* backup */ None));
+    site.write_for(5);
+    site.stop_archiver(archiver);
+    assert_eq!(site.catalog().periods().len(), 1);
+    site.check_end();
+    site.world.block_on(rehearsal.shutdown);
 }
 
 /// The group returns to a copy of its disk, and repeats its history ID, its term and its indexes.

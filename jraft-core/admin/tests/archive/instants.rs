@@ -196,3 +196,14 @@ fn migration_causes_a_base_and_can_be_undone() {
     assert_eq!(versions(&site, Goal::End), from_new_base);
     site.check_end();
 }
+
+#[test]
+fn planned_stop_leaves_out_no_write() {
+    let mut site = Site::new(Kind::App, 1);
+    let archiver = site.start_archiver(DAY);
+    site.write_for(3);
+    site.world.wait(Duration::from_millis(100));
+    site.write_for(1);
+    site.terminate(archiver);
+    site.check_end();
+}

@@ -139,3 +139,30 @@ fn pruning_deletes_an_ended_history_and_unfinished_bases() {
     site.stop_archiver(archiver);
     site.check_end();
 }
+
+#[test]
+fn archiver_of_another_running_group_deletes_nothing_of_this_one() {
+    let mut site = Site::new(Kind::App, 1);
+    let archiver = site.start_archiver(DAY * 14);
+    site.write_for(3);
+    for day in 1..=5 {
+        pass_day(&mut site, day, /* is_real */ true);
+    }
+    site.stop_archiver(archiver);
+    let names = site.bucket.names("");
+
+    // This group has the same name, and its clock has the same times.
+    let mut other = Site::stopped(Kind::App, 1);
+    other.bucket = site.bucket.clone();
+    other.start_all(/* backup */ None);
+    other.wait(5);
+    let archiver = other.start_archiver(DAY);
+    other.write_for(3);
+    for day in 1..=5 {
+        pass_day(&mut other, day, /* is_real */ true);
+    }
+    other.stop_archiver(archiver);
+    assert!(!other.log.containing("deleted").is_empty());
+    let remaining = site.bucket.names("");
+    assert_eq!(Vec::from_iter(names.iter().filter(|name| !remaining.contains(name))), [""; 0]);
+}

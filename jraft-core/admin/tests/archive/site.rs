@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use jraft_archive::{
-    Archive, Archiver, Catalog, Extracted, Goal, History, Source, StorePath, Time,
+    Archive, Archiver, Catalog, Extracted, Goal, History, Source, StorePath, Subject, Time,
 };
 use jraft_core::env::{BoxFuture, Clock, MonoTime, SeededRng};
 use jraft_core::{NodeOptions, RaftGroupService, Runtime};
@@ -56,6 +56,7 @@ struct Write {
 
 /// An archiver, which is killed when this is dropped.
 pub(super) struct Running {
+    pub(super) work_dir: PathBuf,
     stop: oneshot::Sender<()>,
     _kill: oneshot::Sender<()>,
     result: oneshot::Receiver<jraft_archive::Result<()>>,
@@ -122,7 +123,7 @@ impl Site {
         self.world.runtime().env(env).build().unwrap()
     }
 
-    fn start_node(
+    pub(super) fn start_node(
         &self,
         me: &str,
         peers: &str,
@@ -204,14 +205,15 @@ impl Site {
 
     pub(super) fn start_archiver(&self, keep: Duration) -> Running {
         let runtime = self.runtime(&self.archivers_clock);
-        let group = GROUP.parse().unwrap();
-        let archive =
-            self.world.block_on(Archive::open_or_create(&runtime, self.root(), Some(&group)));
+        let subject = Subject::Group(GROUP.parse().unwrap());
+        let archive = self.world.block_on(Archive::open_or_create(&runtime, self.root(), &subject));
+        let group = subject.group().cloned();
+        let work_dir = self.new_path();
         let archiver = Archiver {
             archive: archive.unwrap(),
-            source: Source::new(&runtime, self.addresses[0].parse().unwrap(), Some(group)),
+            source: Source::new(&runtime, self.addresses[0].parse().unwrap(), group),
             keep,
-            work_dir: self.new_path(),
+            work_dir: work_dir.clone(),
             log: self.log.logger(),
         };
         let ((stop, stopped), (_kill, killed)) = (oneshot::channel(), oneshot::channel());
@@ -223,12 +225,17 @@ impl Site {
                 result = archiver.run(async { _ = stopped.await }) => drop(finished.send(result)),
             }
         });
-        Running { stop, _kill, result }
+        Running { work_dir, stop, _kill, result }
     }
 
-    /// Lets the archiver take a last mark, and stops it as SIGTERM does.
+    /// Gives the archiver the time for a base, and stops it.
     pub(super) fn stop_archiver(&self, archiver: Running) {
         self.wait(2);
+        self.terminate(archiver);
+    }
+
+    /// Stops the archiver as SIGTERM does.
+    pub(super) fn terminate(&self, archiver: Running) {
         archiver.stop.send(()).unwrap();
         self.world.block_on(archiver.result).unwrap().unwrap();
     }
@@ -287,10 +294,11 @@ impl Site {
         extracted
     }
 
-    /// Checks that the end of the archive has exactly the state of the group.
+    /// Checks that the end of the newest history has exactly the state of the group.
     #[track_caller]
     pub(super) fn check_end(&self) -> Extracted {
-        let (extracted, dir) = self.extract(Goal::End, /* history */ None).unwrap();
+        let history = self.catalog().periods().last().map(|period| period.history);
+        let (extracted, dir) = self.extract(Goal::End, history).unwrap();
         assert_eq!(self.restore(&dir), self.numbers());
         extracted
     }

@@ -15,6 +15,7 @@ use super::{Progress, Session};
 use crate::error::{Error, Result};
 use crate::names::BaseName;
 use crate::segment::{Mark, position_of};
+use crate::store::LocalBackup;
 
 const BASE_INTERVAL: Duration = Duration::from_secs(86_400);
 /// Each attempt loads the leaders, and can take disk space there.
@@ -89,6 +90,8 @@ impl Session<'_> {
     async fn download_and_upload(&self, dir: &Path) -> Result<()> {
         let survey = self.survey();
         let tables = self.archiver.source.back_up(&survey, dir).await?;
+        let archive = &self.archiver.archive;
+        let backup = LocalBackup::list(&archive.runtime, dir).await?;
         let last: Vec<_> = tables.iter().map(|table| table.last.id).collect();
         let histories = tables.iter().map(|table| table.last.history_id.current);
         if !histories.eq(survey.histories()) || position_of(&last) < survey.mark.position() {
@@ -103,11 +106,14 @@ impl Session<'_> {
             writer: self.writer,
         };
 
-        let archive = &self.archiver.archive;
         let folder = archive.root.join(base);
         let mut retry = Retry::new(self.archiver, "store a base", MAX_UPLOAD_DELAY);
         loop {
-            match folder.upload_backup(&archive.runtime, dir, &|_, _| {}).await {
+            let upload = async {
+                archive.check_is_present().await?;
+                folder.upload_backup(&archive.runtime, &backup, &|_, _| {}).await
+            };
+            match upload.await {
                 Err(error @ Error::Store(_)) => retry.after(&error).await,
                 result => break result?,
             }
@@ -124,7 +130,7 @@ impl Session<'_> {
         // One clock that is far ahead must not empty the archive.
         let now = self.survey().earliest_time();
         let log = &self.archiver.log;
-        match self.archiver.archive.prune(now, self.archiver.keep).await {
+        match self.archiver.archive.prune(self.history, now, self.archiver.keep).await {
             Ok((0, 0)) => {}
             Ok((bases, segments)) => {
                 let bases = count_of(bases, "base");

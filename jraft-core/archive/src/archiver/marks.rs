@@ -5,19 +5,20 @@ use std::time::Duration;
 
 use super::retry::Retry;
 use super::{End, Progress, Session};
+use crate::error::Result;
 use crate::source::Survey;
 use crate::time::Time;
 
 const GROUP_INTERVAL: Duration = Duration::from_secs(1);
 /// A mark of several shards holds their commands back for a moment.
 const CLUSTER_INTERVAL: Duration = Duration::from_secs(10);
+const LAST_MARK_TIME: Duration = Duration::from_secs(2);
 /// The most marks that wait for the archive. Beyond that, the oldest are lost, but no entries.
 const MAX_WAITING_MARKS: usize = 3600;
 
 impl Session<'_> {
     /// Returns once a mark does not continue the earlier ones.
     pub(super) async fn take_marks(&self, random: &mut (dyn FnMut() -> u64 + Send)) -> End {
-        let source = &self.archiver.source;
         let interval =
             if self.survey().has_several_shards() { CLUSTER_INTERVAL } else { GROUP_INTERVAL };
         let mut retry = Retry::new(self.archiver, "take a mark", interval);
@@ -25,20 +26,9 @@ impl Session<'_> {
         loop {
             pause.await;
             pause = self.env.sleep(interval);
-            let earlier = self.survey();
-            let age = Time::now(&self.env).distance(self.progress.borrow().restorable_until);
-            let result = if retry.is_failing() {
-                source.discover(Some(&earlier), random(), age).await
-            } else {
-                source.survey_again(&earlier, random(), age).await
-            };
-            match result {
-                Ok(survey) if survey.histories() != earlier.histories() => return End::NewHistory,
-                Ok(survey) if !survey.mark.can_follow(&earlier.mark.last) => return End::Diverged,
-                Ok(survey) => {
-                    retry.on_success();
-                    self.progress.send_modify(|progress| progress.add_mark(survey));
-                }
+            match self.take_mark(random(), /* needs_discovery */ retry.is_failing()).await {
+                Ok(Some(end)) => return end,
+                Ok(None) => retry.on_success(),
                 Err(error) => {
                     retry.after(&error).await;
                     // The holds of two archivers must not collide again.
@@ -46,6 +36,31 @@ impl Session<'_> {
                 }
             }
         }
+    }
+
+    /// Adds a mark, so that a planned stop leaves out no write. The members may be gone already.
+    pub(super) async fn take_last_mark(&self, hold_id: u64) {
+        self.env.timeout(LAST_MARK_TIME, self.take_mark(hold_id, /* needs_discovery */ true)).await;
+    }
+
+    /// Adds a mark, or returns why it does not continue the earlier ones.
+    async fn take_mark(&self, hold_id: u64, needs_discovery: bool) -> Result<Option<End>> {
+        let source = &self.archiver.source;
+        let earlier = self.survey();
+        let age = Time::now(&self.env).distance(self.progress.borrow().restorable_until);
+        let survey = if needs_discovery {
+            source.discover(Some(&earlier), hold_id, age).await?
+        } else {
+            source.survey_again(&earlier, hold_id, age).await?
+        };
+        if survey.histories() != earlier.histories() {
+            return Ok(Some(End::NewHistory));
+        }
+        if !survey.mark.can_follow(&earlier.mark.last) {
+            return Ok(Some(End::Diverged));
+        }
+        self.progress.send_modify(|progress| progress.add_mark(survey));
+        Ok(None)
     }
 }
 

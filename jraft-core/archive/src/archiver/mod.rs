@@ -116,7 +116,7 @@ struct Ended {
 }
 
 impl Archiver {
-    /// Runs until `shutdown` completes, and then stores the marks that it still has.
+    /// Runs until `shutdown` completes, and then stores the log up to one more mark.
     ///
     /// # Errors
     /// Fails at the start if the archive cannot be listed, or if the group refuses this process or
@@ -149,6 +149,7 @@ impl Archiver {
                 end = follow => end,
             };
             if end == End::Shutdown {
+                session.take_last_mark(random()).await;
                 let is_late =
                     || Error::Store("the last segment could not be stored in time".into());
                 return env
@@ -214,6 +215,18 @@ impl Archiver {
         });
         let known = catalog.segments.keys().map(|segment| segment.history).chain(after_divergence);
         let history = known.filter(|history| history.id == id).max();
+        if history.is_none()
+            && let Some(last) = catalog.last_segment(/* history */ None)
+        {
+            slog::warn!(
+                self.log,
+                "the members do not continue the history {}, which ends at {}. That is expected \
+                after a restore or a recovery. Otherwise they have lost their data, or are another \
+                group that needs its own archive",
+                last.history,
+                last.until
+            );
+        }
         let history = history.unwrap_or(History { id, branch: 0 });
         slog::info!(
             self.log,

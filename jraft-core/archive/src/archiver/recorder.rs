@@ -35,6 +35,8 @@ const MAX_MARKS: usize = 1000;
 /// A member that hangs delays the entries by this. It grows while a slow network needs more.
 const MIN_FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_FETCH_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a shutdown fetches entries.
+const LAST_FETCH_TIME: Duration = Duration::from_secs(5);
 
 /// The next segment, up to its last mark so far.
 #[derive(Clone)]
@@ -163,7 +165,9 @@ impl Recorder {
 
     /// Stores the marks that have their entries, after one more attempt to fetch those.
     pub(super) async fn finish(&mut self, session: &Session<'_>) -> Result<()> {
-        session.env.timeout(MIN_FETCH_TIMEOUT, self.advance(session)).await;
+        let has_marks = || !session.progress.borrow().marks.is_empty();
+        let fetch_all = async { while has_marks() && self.advance(session).await.is_ok() {} };
+        session.env.timeout(LAST_FETCH_TIME, fetch_all).await;
         self.flush(session).await
     }
 
@@ -247,7 +251,9 @@ impl Recorder {
         let name = header.name(session.history.branch, session.writer);
         assert_eq!(name.history, session.history, "a session has the marks of one history");
 
-        let mut upload = Upload::new(session.archiver.archive.root.join(name), /* size */ 0);
+        let archive = &session.archiver.archive;
+        archive.check_is_present().await?;
+        let mut upload = Upload::new(archive.root.join(name), /* size */ 0);
         let write = async {
             upload.write(header.encode()).await?;
             for block in std::mem::take(&mut self.blocks) {

@@ -9,6 +9,7 @@ use futures_util::TryStreamExt;
 use jraft_cluster::admin::MANIFEST;
 use jraft_core::Runtime;
 use jraft_core::internal::RuntimeExt;
+use jraft_core::internal::archive::{ARCHIVE_FILE, IS_ARCHIVE};
 use jraft_core::snapshot::TABLE_NAME;
 use jraft_core::storage::{Disk, DiskFile};
 
@@ -21,6 +22,27 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// Returns whether the backup of a group or a cluster is complete once it has the file `name`.
 pub(crate) fn is_last_file(name: &str) -> bool {
     [TABLE_NAME, MANIFEST].contains(&name)
+}
+
+/// The files that a backup in a local directory had when it was complete.
+#[derive(Debug)]
+pub struct LocalBackup {
+    dir: PathBuf,
+    /// The name and the size of each, in the order of their upload.
+    files: Vec<(String, u64)>,
+}
+
+impl LocalBackup {
+    /// Lists the backup in `dir`.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub async fn list(runtime: &Runtime, dir: &Path) -> Result<Self> {
+        let mut files = on_disk(runtime, dir, |disk, dir| list_files(disk, dir, "")).await?;
+        // The tables of shards come first, and that of a `StateMachine` after its own manifest.
+        files.sort_by_key(|(name, _)| (name == TABLE_NAME, is_last_file(name)));
+        Ok(Self { dir: dir.to_owned(), files })
+    }
 }
 
 impl StorePath {
@@ -37,26 +59,40 @@ impl StorePath {
         )))
     }
 
-    /// Copies the backup in `dir` to this folder.
+    /// Checks that this folder has the file that completes a backup.
     ///
     /// # Errors
-    /// Fails if a file cannot be read or written. The folder then lacks the file that completes a
-    /// backup, and the others are deleted if that is still possible.
+    /// Fails otherwise.
+    pub async fn check_is_backup(&self) -> Result<()> {
+        match &self.children().await?[..] {
+            [] => Err(self.damage("is empty")),
+            names if names.iter().any(|name| is_last_file(name)) => Ok(()),
+            names if names.iter().any(|name| name == ARCHIVE_FILE) => {
+                Err(Error::Invalid(format!("{self} {IS_ARCHIVE}")))
+            }
+            _ => Err(self.damage("is not a complete backup")),
+        }
+    }
+
+    /// Copies `backup` to this folder.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read or written, or has another size by now. The folder then lacks
+    /// the file that completes a backup, and the others are deleted if that is still possible.
     pub async fn upload_backup(
         &self,
         runtime: &Runtime,
-        dir: &Path,
+        backup: &LocalBackup,
         on_progress: OnProgress<'_>,
     ) -> Result<()> {
-        let mut files = on_disk(runtime, dir, |disk, dir| list_files(disk, dir, "")).await?;
-        // The tables of shards come first, and that of a `StateMachine` after its own manifest.
-        files.sort_by_key(|(name, _)| (name == TABLE_NAME, is_last_file(name)));
+        let LocalBackup { dir, files } = backup;
         let total = files.iter().map(|(_, size)| size).sum();
         let mut done = 0;
         for (position, (name, size)) in files.iter().enumerate() {
             let mut upload = Upload::new(self.join(name), *size);
             let on_file_progress = |bytes| on_progress(done + bytes, total);
-            let sent = send_file(runtime, &dir.join(name), &mut upload, on_file_progress).await;
+            let sent =
+                send_file(runtime, &dir.join(name), *size, &mut upload, on_file_progress).await;
             if let Err(error) = upload.end(sent).await {
                 let names = files[..=position].iter().rev().map(|(name, _)| name.clone());
                 drop(self.delete(names.collect()).await);
@@ -77,11 +113,7 @@ impl StorePath {
         dir: &Path,
         on_progress: OnProgress<'_>,
     ) -> Result<()> {
-        let children = self.children().await?;
-        if !children.iter().any(|name| is_last_file(name)) {
-            let problem = if children.is_empty() { "is empty" } else { "is not a complete backup" };
-            return Err(self.damage(problem));
-        }
+        self.check_is_backup().await?;
         let objects = self.list().await?;
         let total = objects.iter().map(|(_, size)| size).sum();
         let mut done = 0;
@@ -132,6 +164,7 @@ impl StorePath {
 async fn send_file(
     runtime: &Runtime,
     path: &Path,
+    size: u64,
     upload: &mut Upload,
     on_progress: impl Fn(u64),
 ) -> Result<()> {
@@ -146,7 +179,8 @@ async fn send_file(
         };
         let chunk = on_disk(runtime, path, read).await?;
         if chunk.is_empty() {
-            return Ok(());
+            let has_changed = || io::Error::other(format!("{} has changed", path.display()));
+            return if offset == size { Ok(()) } else { Err(has_changed().into()) };
         }
         offset += chunk.len() as u64;
         upload.write(chunk).await?;

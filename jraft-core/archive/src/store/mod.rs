@@ -13,6 +13,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use percent_encoding::percent_decode_str;
 
+pub use self::backup::LocalBackup;
 pub(crate) use self::backup::is_last_file;
 pub(crate) use self::upload::{PART_BYTES, Upload};
 use crate::error::{Error, Result};
@@ -85,6 +86,11 @@ impl StorePath {
         let place = self.clone();
         let size = object.meta.size;
         Ok((size, object.into_stream().map_err(move |error| place.failure("read", &error)).boxed()))
+    }
+
+    /// Returns the contents of this object, which must be small.
+    pub(crate) async fn read(&self) -> Result<Vec<u8>> {
+        Ok(self.open().await?.1.try_collect::<Vec<_>>().await?.concat())
     }
 
     /// Deletes the objects `names` within this folder.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use jraft_core::GroupId;
 use jraft_core::backup::{self, Description, Target};
 use jraft_core::env::BoxFuture;
+use jraft_core::internal::archive::{ARCHIVE_FILE, IS_ARCHIVE};
 use jraft_core::internal::{
     Downloaded, Format, OpenDatabase, Part, Replica, RuntimeExt, Sources, StoppedDirectory,
     TargetExt, newest_copy,
@@ -202,6 +203,8 @@ impl Admin {
             InvalidInput,
             "{path} is the backup of one group, not of a cluster"
         );
+        let is_archive = dir.join(ARCHIVE_FILE).exists().await.map_err(unreadable)?;
+        ensure!(!is_archive, InvalidInput, "{path} {IS_ARCHIVE}");
         let manifest: Manifest = dir.join(MANIFEST).read_json(FORMAT).await.map_err(incomplete)?;
         ensure!(
             manifest.shard_count == manifest.shards.len() && manifest.shard_count > 0,

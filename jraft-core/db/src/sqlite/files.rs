@@ -269,7 +269,10 @@ fn create_file(backup: &Path, file: &Path, options: &FileOptions) -> io::Result<
     for suffix in ["", "-wal", "-journal", PARTIAL_SUFFIX, REPLAY_SUFFIX] {
         let path = with_suffix(file, suffix);
         if path.symlink_metadata().is_ok() {
-            let message = format!("{} already exists", path.display());
+            let mut message = format!("{} already exists", path.display());
+            if [PARTIAL_SUFFIX, REPLAY_SUFFIX].contains(&suffix) {
+                message += ": unless another conversion is running, one was interrupted. Delete it";
+            }
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
         }
     }

@@ -125,7 +125,9 @@ fn run_statement(
     }
     drop(rows);
     if changes_rows {
-        result.add_changes(number, text.trim_end(), db.changes())?;
+        let changes = db.changes();
+        let indirect_changes = db.writer().total_changes_of_write().saturating_sub(changes);
+        result.add_changes(number, text.trim_end(), changes, indirect_changes)?;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use jraft_archive::{ArchivedEntry, History, Time};
+use jraft_archive::{ArchivedEntry, Catalog, History, Time};
 use jraft_core::LogIndex;
 use jraft_db::describe::Write;
 use serde_json::{Value, json};
@@ -25,6 +25,9 @@ const MAX_WRITES: usize = 10;
 /// The most characters of a write in the table.
 const MAX_CHARACTERS: usize = 160;
 
+const NOTHING_FOUND: &str = "A command reaches the archive within 15 s. For an earlier one, use \
+    `--around` or `--within`.";
+
 pub(super) const HELP: &str = "\
 List the commands around a time, with their indexes. Needs no PEERS
 
@@ -36,7 +39,8 @@ Use it to find a wrong command, and pass its index to `archive extract --before`
 It shows the statements of SQLite with their parameters, the changes of the rows store, or the
 commands of an `App`. ROWS omits the changes of triggers and foreign keys. TIME is in UTC, and is that
 of the first mark after the command: up to a second later, or 10 s in a cluster. A command reaches the
-archive within 15 s. In a cluster, --group selects a shard.";
+archive within 15 s. In a cluster, --group selects a shard. If a segment is damaged, it lists the rest,
+and exits with 1.";
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct LogArgs {
@@ -56,6 +60,24 @@ pub(crate) struct LogArgs {
     /// Show at most this many entries: those nearest to the time
     #[arg(long, value_name = "N", default_value = "50")]
     limit: NonZeroUsize,
+}
+
+impl LogArgs {
+    /// Returns the start, the center and the end of the search.
+    fn times(&self, catalog: &Catalog, now: Time) -> Result<[Time; 3], Failure> {
+        let (start, end) =
+            catalog.span().ok_or_else(|| Failure::invalid("the archive has no log yet"))?;
+        let around = self.around.map_or(end, |time| time.resolve(now));
+        let from = around.minus(self.within);
+        let until = around.plus(self.within).min(end);
+        if from > end {
+            return Err(Failure::invalid(format!("the archive ends at {end}, before {from}")));
+        }
+        if until < start {
+            return Err(Failure::invalid(format!("the archive begins at {start}, after {until}")));
+        }
+        Ok([from, around, until])
+    }
 }
 
 /// An entry with writes that match.
@@ -83,7 +105,8 @@ impl Search {
     fn visit(&mut self, entry: &ArchivedEntry<'_>) {
         let mut writes = writes::of_entry(entry);
         if let Some(needle) = &self.needle {
-            writes.retain(|write| normalize(&writes::format(write)).contains(needle));
+            writes
+                .retain(|write| writes::texts(write).any(|text| normalize(&text).contains(needle)));
         }
         if writes.is_empty() {
             return;
@@ -117,13 +140,7 @@ impl Admin {
     ) -> Result<Output, Failure> {
         let now = Time::now(&self.runtime.env());
         let (archive, catalog, shard) = self.open_archive(&args.archive, group, bar).await?;
-        let end = catalog.end().ok_or_else(|| Failure::invalid("the archive has no log yet"))?;
-        let around = args.around.map_or(end, |time| time.resolve(now));
-        let from = around.minus(args.within);
-        let until = around.plus(args.within).min(end);
-        if from > end {
-            return Err(Failure::invalid(format!("the archive ends at {end}, before {from}")));
-        }
+        let [from, around, until] = args.times(&catalog, now)?;
 
         let needle = args.contains.as_deref().map(normalize);
         let limit = args.limit.get();
@@ -133,7 +150,10 @@ impl Admin {
                 search.visit(&entry);
             }
         };
-        archive.scan(&catalog, from..=until, &progress::of_copy(bar, "read"), visit).await?;
+        let gaps = catalog.gaps().into_iter();
+        let on_progress = progress::of_copy(bar, "read");
+        let damage = archive.scan(catalog, from..=until, &on_progress, visit).await?;
+        let damage: Vec<_> = damage.iter().map(ToString::to_string).collect();
 
         let mut found: Vec<_> = search.nearest.into_values().collect();
         found.sort_by_key(|entry| (entry.time, entry.history, entry.shard, entry.index));
@@ -142,18 +162,23 @@ impl Admin {
         let total = count_of(search.count, "command");
         let shown = if found.len() < search.count { format!("{limit} of {total}") } else { total };
         lines.push(format!("({shown} from {from} until {until})"));
-        let gaps = catalog.gaps().into_iter();
         let gaps = gaps.filter(|gap| gap.after < until && gap.before.is_none_or(|end| end > from));
-        let warnings: Vec<_> =
-            gaps.map(|gap| format!("After {}, {}.", gap.after, gap.cause)).collect();
+        let gaps = gaps.map(|gap| format!("After {}, {}.", gap.after, gap.cause));
+        let missing =
+            damage.iter().map(|error| format!("Commands may be missing, because {error}."));
+        let advice = found.is_empty().then(|| NOTHING_FOUND.to_owned());
+        let warnings: Vec<_> = gaps.chain(missing).chain(advice).collect();
 
         let entries: Vec<_> = found.iter().map(|entry| to_json(entry, is_cluster)).collect();
-        let from = from.to_string();
-        let until = until.to_string();
-        let json =
-            json!({ "entries": entries, "total": search.count, "from": from, "until": until });
+        let json = json!({
+            "entries": entries,
+            "total": search.count,
+            "from": from.to_string(),
+            "until": until.to_string(),
+            "damage": damage,
+        });
         let hint = (!warnings.is_empty()).then(|| warnings.join("\n"));
-        Ok(Output { hint, ..Output::new(lines.join("\n"), json) })
+        Ok(Output { hint, ..Output::new(lines.join("\n"), json) }.fail_if(!damage.is_empty()))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Shows what an entry has done, without the code of its application.
 
 use jraft_archive::ArchivedEntry;
+use jraft_core::admin::SqlValue;
 use jraft_core::internal::archive::{Application, Payload, decode_payload, without_marks};
 use jraft_db::describe::{Write, describe_writes};
 use rmpv::Value;
@@ -31,8 +32,22 @@ pub(super) fn of_entry(entry: &ArchivedEntry<'_>) -> Vec<Write> {
 /// Returns `write` and its values in one line.
 pub(super) fn format(write: &Write) -> String {
     let text = escape_controls(&write.text.split_whitespace().collect::<Vec<_>>().join(" "));
-    let values: Vec<_> = write.values.iter().map(format_value).collect();
+    let show = |value: &SqlValue| match value {
+        // The keys of the rows store are mostly text, after a binary prefix.
+        SqlValue::Blob(bytes) if write.rows.is_none() => bytes.escape_ascii().to_string(),
+        value => format_value(value),
+    };
+    let values: Vec<_> = write.values.iter().map(show).collect();
     if values.is_empty() { text } else { format!("{text}  [{}]", values.join(", ")) }
+}
+
+/// Returns what a search compares: the line of `write`, and the text in each of its blobs.
+pub(super) fn texts(write: &Write) -> impl Iterator<Item = String> {
+    let blobs = write.values.iter().filter_map(|value| match value {
+        SqlValue::Blob(bytes) => Some(String::from_utf8_lossy(bytes).into_owned()),
+        _ => None,
+    });
+    std::iter::once(format(write)).chain(blobs)
 }
 
 fn of_command(command: &[u8]) -> Write {
@@ -63,4 +78,18 @@ fn undecoded(bytes: &[u8]) -> Write {
 
 const fn described(text: String) -> Write {
     Write { text, values: Vec::new(), rows: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_in_a_binary_key_is_shown_and_searched() {
+        let key = SqlValue::Blob([&[2, 0xff], "zoë".as_bytes()].concat());
+        let delete = Write { values: vec![key], ..described("delete".to_owned()) };
+        assert_eq!(format(&delete), r"delete  [\x02\xffzo\xc3\xab]");
+        assert!(texts(&delete).any(|text| text.contains("zoë")));
+        assert_eq!(format(&Write { rows: Some(1), ..delete }), "delete  [x'02ff7a6fc3ab']");
+    }
 }

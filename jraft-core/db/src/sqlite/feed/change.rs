@@ -72,7 +72,8 @@ impl Change {
 }
 
 /// The values of a row, including generated columns. A table without a primary key also has the
-/// column `rowid`, which comes first.
+/// column `rowid`, which comes first. Declare a primary key `NOT NULL`: otherwise, SQLite lets
+/// several rows have `NULL` in it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Row(Vec<(String, SqlValue)>);
 

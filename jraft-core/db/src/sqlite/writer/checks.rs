@@ -117,9 +117,9 @@ impl Writer {
     /// Returns whether the last write was a `DELETE` whose triggers and foreign keys stored no row.
     /// The update hook does not see a table without row IDs, but `total_changes()` counts it.
     fn has_only_deleted(&self) -> bool {
+        let total = self.total_changes_of_write();
         let rows = self.changed_rows.lock();
-        let Some(total_before) = rows.total_before_deletion else { return false };
-        [self.db.changes(), rows.deleted_count].contains(&(self.db.total_changes() - total_before))
+        rows.is_deletion && [self.db.changes(), rows.deleted_count].contains(&total)
     }
 
     /// SQLite's own date functions refuse `'now'` in an index or a generated column, whose values

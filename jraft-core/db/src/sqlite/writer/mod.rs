@@ -118,8 +118,9 @@ struct ChangedRows {
     has_max_row_id: bool,
     has_statistics: bool,
     deleted_count: u64,
-    /// The value of `total_changes()` before the write, if that is a `DELETE`.
-    total_before_deletion: Option<u64>,
+    is_deletion: bool,
+    /// The value of `total_changes()` before the write.
+    total_before: u64,
     /// `None` unless the write gets a digest.
     keys: Option<ChangedKeys>,
 }
@@ -258,15 +259,20 @@ impl Writer {
             self.before_schema_change(statement);
         }
         let is_deletion = sql::starts_with_any_of(statement, &["delete"]);
-        let total_before_deletion = is_deletion.then(|| self.db.total_changes());
+        let total_before = self.db.total_changes();
         *self.changed_rows.lock() =
-            ChangedRows { schema, total_before_deletion, keys, ..ChangedRows::default() };
+            ChangedRows { schema, is_deletion, total_before, keys, ..ChangedRows::default() };
 
         self.inputs.lock().start_write();
         let result = rows.next().map(|_| ());
         self.inputs.lock().end_write();
         self.note_changed_settings();
         result
+    }
+
+    /// Returns how many rows the last write has changed, with its triggers and foreign keys.
+    pub(super) fn total_changes_of_write(&self) -> u64 {
+        self.db.total_changes() - self.changed_rows.lock().total_before
     }
 
     fn before_schema_change(&self, statement: &str) {

@@ -43,9 +43,8 @@ fn archive_under_faults(world: &mut World<Ledger>) -> Check<Archive> {
     let runtime = world.operator();
     let root = StorePath::new(Arc::new(Bucket::new()), "", "bucket").unwrap();
     let opener = runtime.clone();
-    let open = async move {
-        Archive::open_or_create(&opener, root, /* group */ None).await
-    };
+    let subject = jraft_archive::Subject::Cluster("ledger".to_owned());
+    let open = async move { Archive::open_or_create(&opener, root, &subject).await };
     let archive = world.block_on(open)?.unwrap();
     let seeds: Configuration = seeds(&world.members).parse().unwrap();
     let archiver = Archiver {
