@@ -79,7 +79,7 @@ impl StoredApp for InRows {
     type Reply = ();
 
     fn apply(&self, db: &rows::Transaction, _: &ApplyContext, add: Add) -> Result<(), ApplyError> {
-        db.put(add.0.to_string(), add.1);
+        db.put(add.0.to_string(), ["\0zoë", &add.1].concat());
         Ok(())
     }
 }

@@ -11,6 +11,8 @@ use jraft_tests::until;
 use jraft_tests::world::World;
 use serde_json::{Value, json};
 
+use super::apps::Kind;
+use super::site::{DAY, Site};
 use crate::admin_command;
 use crate::sql::Notes;
 
@@ -143,6 +145,22 @@ fn check_refusals(dir: &Path, me: &str) {
     std::fs::write(dir.join("before/jraft.log"), "").unwrap();
     expect(dir, &["copy-backup", "before", "new"], 1, "before/jraft.log");
     expect(dir, &["verify-backup", "new"], 1, "not a complete backup");
+}
+
+#[test]
+fn log_shows_and_searches_the_text_in_a_binary_value() {
+    let mut site = Site::new(Kind::Rows, 1);
+    let archiver = site.start_archiver(DAY);
+    site.write_for(1);
+    site.stop_archiver(archiver);
+    let dir = tempfile::tempdir().unwrap();
+    site.bucket.save(dir.path());
+    expect(dir.path(), &["archive", "log", "archive", "--contains", "ZOË"], 0, r"\x00zo\xc3\xab]");
+
+    for name in site.bucket.names("/log/") {
+        std::fs::write(dir.path().join(name), "").unwrap();
+    }
+    expect(dir.path(), &["archive", "log", "archive"], 1, "Commands may be missing");
 }
 
 #[test]

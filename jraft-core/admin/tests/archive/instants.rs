@@ -202,7 +202,7 @@ fn planned_stop_leaves_out_no_write() {
     let mut site = Site::new(Kind::App, 1);
     let archiver = site.start_archiver(DAY);
     site.write_for(3);
-    site.world.wait(Duration::from_millis(100));
+    site.world.wait(Duration::from_millis(500));
     site.write_for(1);
     site.terminate(archiver);
     site.check_end();

@@ -75,11 +75,7 @@ fn record_sample() {
         }
         site.stop_archiver(archiver);
         site.bucket.write("states.json", serde_json::to_vec(&states).unwrap());
-        for name in site.bucket.names("") {
-            let path = dir.path().join(format!("{kind:?}/{name}"));
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, site.bucket.read(&name)).unwrap();
-        }
+        site.bucket.save(&dir.path().join(format!("{kind:?}")));
     }
     tar(dir.path(), &["-czf", "sample", "StateMachine", "App", "Rows", "MigratedSqlite"]);
     check_sample(&dir.path().join("sample"));

@@ -44,6 +44,15 @@ impl Bucket {
         block_on(self.objects.delete(&Path::parse(name).unwrap())).unwrap();
     }
 
+    /// Copies all objects into `dir`.
+    pub(super) fn save(&self, dir: &std::path::Path) {
+        for name in self.names("") {
+            let path = dir.join(&name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, self.read(&name)).unwrap();
+        }
+    }
+
     fn request(&self, counter: Option<&AtomicUsize>) -> Result<&InMemory> {
         if self.is_down.load(Ordering::Relaxed) {
             return Err(Error::Generic { store: "test", source: "the bucket is down".into() });

@@ -79,17 +79,3 @@ fn undecoded(bytes: &[u8]) -> Write {
 const fn described(text: String) -> Write {
     Write { text, values: Vec::new(), rows: None }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn text_in_a_binary_key_is_shown_and_searched() {
-        let key = SqlValue::Blob([&[2, 0xff], "zoë".as_bytes()].concat());
-        let delete = Write { values: vec![key], ..described("delete".to_owned()) };
-        assert_eq!(format(&delete), r"delete  [\x02\xffzo\xc3\xab]");
-        assert!(texts(&delete).any(|text| text.contains("zoë")));
-        assert_eq!(format(&Write { rows: Some(1), ..delete }), "delete  [x'02ff7a6fc3ab']");
-    }
-}

@@ -38,8 +38,11 @@ async fn write_chain(cluster: ClusterClient<Ledger>, value: u64, record: Arc<Mut
     }
 }
 
-/// Archives the cluster for a minute of faults, and until it has recovered from them.
-fn archive_under_faults(world: &mut World<Ledger>) -> Check<Archive> {
+/// Archives the cluster while `script` runs.
+fn archive_during(
+    world: &mut World<Ledger>,
+    script: impl FnOnce(&mut World<Ledger>) -> Check,
+) -> Check<Archive> {
     let runtime = world.operator();
     let root = StorePath::new(Arc::new(Bucket::new()), "", "bucket").unwrap();
     let opener = runtime.clone();
@@ -58,13 +61,18 @@ fn archive_under_faults(world: &mut World<Ledger>) -> Check<Archive> {
     let run = async move { archiver.run(async { _ = stopped.await }).await.unwrap() };
     runtime.env().spawn_on_loop("archiver", run);
 
+    script(world)?;
+    drop(stop);
+    Ok(archive)
+}
+
+/// Runs a minute of faults, and waits until the cluster has recovered from them.
+fn run_faults(world: &mut World<Ledger>) -> Check {
     world.sleep_ms(15_000, 15_000)?;
     world.inject_faults();
     world.sleep_ms(60_000, 60_000)?;
     world.end_faults();
-    world.sleep_ms(30_000, 30_000)?;
-    drop(stop);
-    Ok(archive)
+    world.sleep_ms(30_000, 30_000)
 }
 
 fn extract(
@@ -138,7 +146,7 @@ fn run_seed(seed: u64, has_short_log: bool) {
         }
         world.create(3, 3)?;
         record.lock().env = Some(world.operator().env());
-        let archive = archive_under_faults(world)?;
+        let archive = archive_during(world, run_faults)?;
         record.lock().env = None;
         world.sleep_ms(20_000, 20_000)?;
         let record = std::mem::take(&mut *record.lock());
@@ -166,4 +174,53 @@ fn bases_can_be_restored_if_the_log_has_a_gap_at_each_mark() {
     crate::settings::seeds()
         .unwrap_or(1..2)
         .for_each(|seed| run_seed(seed, /* has_short_log */ true));
+}
+
+/// Makes the machines take their marks up to some 40 ms apart, in each order. The clients write only
+/// around each mark, which saves time.
+fn delay_marks(world: &mut World<Ledger>, record: &Mutex<Record>) -> Check {
+    world.sleep_ms(200, 200)?;
+    for prompt in 0..3 {
+        for node in 0..3 {
+            world.site.executor.slow_down(node, "archive", if node == prompt { 0 } else { 20_000 });
+        }
+        world.sleep_ms(9200, 9200)?;
+        record.lock().env = Some(world.operator().env());
+        world.sleep_ms(800, 800)?;
+        record.lock().env = None;
+    }
+    world.sleep_ms(5000, 5000)
+}
+
+#[test]
+fn marks_are_one_instant_although_leaders_take_them_at_different_times() {
+    let record = Arc::new(Mutex::new(Record::default()));
+    let recorded = Arc::clone(&record);
+    let sim = ClusterSim::<Ledger>::new(move |cluster: ClusterClient<Ledger>, mut rng| {
+        let record = Arc::clone(&recorded);
+        async move {
+            while record.lock().env.is_some() {
+                write_chain(cluster.clone(), rng.below(u64::MAX), Arc::clone(&record)).await;
+            }
+        }
+    });
+    sim.run_script(/* seed */ 1, move |world| {
+        world.options.raft.log_retention_bytes = 1 << 22;
+        world.create(3, 3)?;
+        let archive = archive_during(world, |world| delay_marks(world, &record))?;
+
+        let [period] = catalog(world, &archive)?.periods()[..] else { panic!("there is a gap") };
+        assert!(period.from.distance(period.until).as_secs() >= 20, "{period:?}");
+        for time in (period.from.0..period.until.0).step_by(9000).chain([period.until.0]) {
+            let last = extract(world, &archive, Goal::Until(Time(time)), &format!("/{time}"))?.last;
+            let mut values = vec![BTreeSet::new(); 3];
+            for Write { shard, value, acknowledged, .. } in &record.lock().writes {
+                if acknowledged.is_some_and(|(_, id)| id.index <= last[*shard]) {
+                    values[*shard].insert(*value);
+                }
+            }
+            assert!(values.is_sorted_by(BTreeSet::is_superset), "{last:?} is not one instant");
+        }
+        Ok(())
+    });
 }
