@@ -204,8 +204,8 @@ pub(crate) enum Command {
     },
     /// Copy a backup to or from a bucket, and verify the copy. Needs no PEERS
     #[cfg(feature = "object-store")]
-    #[command(long_about = crate::remote::COPY_HELP)]
-    CopyBackup(crate::remote::CopyArgs),
+    #[command(long_about = crate::copy::HELP)]
+    CopyBackup(crate::copy::CopyArgs),
     /// Keep every write of a group or a cluster, and restore any second
     #[cfg(feature = "object-store")]
     #[command(subcommand, long_about = crate::archive::HELP)]

@@ -9,6 +9,8 @@ mod backup;
 mod cluster;
 mod cluster_status;
 mod commands;
+#[cfg(feature = "object-store")]
+mod copy;
 mod init;
 mod members;
 mod output;
@@ -22,6 +24,7 @@ mod reset;
 mod script;
 mod secret;
 mod snapshot;
+mod spelling;
 mod sql;
 #[cfg(feature = "sqlite")]
 mod sqlite;

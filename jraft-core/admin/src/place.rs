@@ -18,6 +18,17 @@ pub(crate) enum Place {
     Bucket(crate::remote::Bucket),
 }
 
+#[cfg(feature = "object-store")]
+impl Place {
+    /// Opens the bucket, or the directory, which must exist.
+    pub(crate) fn open(&self) -> jraft_archive::Result<jraft_archive::StorePath> {
+        match self {
+            Self::Local(dir) => crate::remote::open_dir(dir),
+            Self::Bucket(bucket) => bucket.open(),
+        }
+    }
+}
+
 /// Refuses what is meant as neither, such as another URL or `-`.
 pub(crate) fn place() -> impl TypedValueParser<Value = Place> {
     PathBufValueParser::new().try_map(|path| {

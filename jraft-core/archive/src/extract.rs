@@ -14,13 +14,13 @@ use jraft_core::internal::health::list;
 use jraft_core::internal::{RuntimeExt, TargetExt};
 use jraft_core::snapshot::SnapshotTable;
 
-use crate::OnProgress;
 use crate::archive::Archive;
 use crate::catalog::{Catalog, Chain, Period};
 use crate::error::{Error, Result};
 use crate::goal::{Goal, Point};
 use crate::names::{BaseName, History, SegmentName};
 use crate::segment::SegmentReader;
+use crate::store::OnProgress;
 use crate::time::Time;
 
 /// A backup that was extracted from an archive.

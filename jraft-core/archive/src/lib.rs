@@ -38,8 +38,5 @@ pub use self::goal::Goal;
 pub use self::names::History;
 pub use self::scan::ArchivedEntry;
 pub use self::source::Source;
-pub use self::store::{LocalBackup, StorePath};
+pub use self::store::{LocalBackup, OnProgress, StorePath};
 pub use self::time::Time;
-
-/// Receives the bytes that have been copied so far, and their total.
-pub type OnProgress<'a> = &'a (dyn Fn(u64, u64) + Sync);

@@ -9,12 +9,12 @@ use jraft_core::LogIndex;
 use jraft_core::internal::archive::Application;
 use jraft_core::storage::EntryType;
 
-use crate::OnProgress;
 use crate::archive::Archive;
 use crate::catalog::Catalog;
 use crate::error::{Error, Result};
 use crate::names::{History, SegmentName};
 use crate::segment::{Header, SegmentReader};
+use crate::store::OnProgress;
 use crate::time::Time;
 
 /// An entry with a command.

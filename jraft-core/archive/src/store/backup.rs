@@ -13,8 +13,7 @@ use jraft_core::internal::archive::{ARCHIVE_FILE, IS_ARCHIVE};
 use jraft_core::snapshot::TABLE_NAME;
 use jraft_core::storage::{Disk, DiskFile};
 
-use super::{StorePath, Upload};
-use crate::OnProgress;
+use super::{OnProgress, StorePath, Upload};
 use crate::error::{Error, Result};
 
 const CHUNK_BYTES: usize = 1 << 20;

@@ -27,6 +27,9 @@ const CAUSES: [(&str, &str); 5] = [
     ("AccessDenied", "these keys are not allowed to do that"),
 ];
 
+/// Receives the bytes that have been copied so far, and their total.
+pub type OnProgress<'a> = &'a (dyn Fn(u64, u64) + Sync);
+
 /// An object, or a folder of objects. It is displayed as its URL or path.
 #[derive(Clone, Debug)]
 pub struct StorePath {
