@@ -316,11 +316,11 @@ def measure_cost(args, kind):
     """The archive is a directory, so that the server's CPU time does not count."""
     with new_site(args, kind, 3) as site:
         ratios = []
-        for _ in range(3):
-            alone, archive = measure_throughput(site, 8), next(site.names)
+        for _ in range(7):
+            alone, archive = measure_throughput(site, 5), next(site.names)
             site.start_archiver(archive)
             site.wait_until_archived(archive)
-            ratios.append(measure_throughput(site, 8) / alone)
+            ratios.append(measure_throughput(site, 5) / alone)
             site.processes.stop("archiver")
             shutil.rmtree(archive)
     print(f"{kind}: {alone:.0f} writes/s, with an archiver {statistics.median(ratios):.0%} of that")

@@ -131,7 +131,7 @@ pub(crate) fn read_entry(input: &mut impl BufRead) -> io::Result<Option<LogEntry
     let index = LogIndex(u64::from_be_bytes(read_array(input)?));
     let term = Term(u64::from_be_bytes(read_array(input)?));
     let len = u32::from_be_bytes(read_array(input)?);
-    let mut data = Vec::new();
+    let mut data = Vec::with_capacity(READ_LIMIT.bytes.min(len as usize));
     if input.take(len.into()).read_to_end(&mut data)? != len as usize {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }

@@ -10,6 +10,7 @@ use std::{fs, io};
 
 use indicatif::ProgressBar;
 use jraft_archive::{LocalBackup, StorePath};
+use object_store::chunked::ChunkedStore;
 use object_store::local::LocalFileSystem;
 
 pub(crate) use self::bucket::Bucket;
@@ -18,6 +19,9 @@ use crate::admin::Admin;
 use crate::output::{Failure, Output};
 use crate::paths::absolute;
 use crate::progress;
+
+/// Each read of a file is handed to another thread, and by default has only 8 KiB.
+const READ_BYTES: usize = 1 << 20;
 
 impl From<jraft_archive::Error> for Failure {
     fn from(error: jraft_archive::Error) -> Self {
@@ -30,6 +34,7 @@ pub(crate) fn open_dir(dir: &Path) -> jraft_archive::Result<StorePath> {
     fs::read_dir(dir).map_err(|error| with_path(&error, dir))?;
     let store = LocalFileSystem::new_with_prefix(dir).map_err(io::Error::from)?;
     let store = store.with_fsync(true).with_automatic_cleanup(true);
+    let store = ChunkedStore::new(Arc::new(store), READ_BYTES);
     StorePath::new(Arc::new(store), /* prefix */ "", &absolute(dir))
 }
 
