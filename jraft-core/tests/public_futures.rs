@@ -9,14 +9,15 @@ use std::time::Duration;
 
 use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::client::{Api, Client, GroupClient};
+use jraft_core::internal::archive::{Anchor, ArchiveClient, EntriesRequest, MarkRequest};
 use jraft_core::internal::{CliServiceExt, RuntimeExt};
 use jraft_core::members::ConfigurationChange;
 use jraft_core::sim::{RawHandle, RawProposal};
 use jraft_core::status::StatusWatch;
 use jraft_core::task::AppProposal;
 use jraft_core::{
-    AppHandle, Configuration, GroupId, LogIndex, Node, PeerId, RaftGroupBuilder, RaftGroupService,
-    Runtime, block_on,
+    AppHandle, Configuration, GroupId, LogId, LogIndex, Node, PeerId, RaftGroupBuilder,
+    RaftGroupService, Runtime, block_on,
 };
 
 use crate::support::counter::Counter;
@@ -68,6 +69,7 @@ fn every_public_future_runs_without_tokio() {
     let leader = driver.run("RaftGroupBuilder::start_app", start_app).unwrap();
     block_on(leader.node().wait_for_leader(TEST_TIMEOUT)).unwrap();
     drive_admin_client(&mut driver, &CliService::new(&runtime), "a:1");
+    drive_archive_client(&mut driver, &ArchiveClient::new(&runtime), leader.node());
     drive_node(&mut driver, leader.node());
     drive_app(&mut driver, leader.handle());
     leader.serve::<CounterApi>(|_, _| true, |counter, ()| counter.0).unwrap();
@@ -151,6 +153,22 @@ fn drive_client(driver: &mut Driver, client: &Client) {
         GroupClient::propose(counter, 1);
         GroupClient::propose_once(counter, id, 1);
         GroupClient::query(counter, ());
+    }
+}
+
+fn drive_archive_client(driver: &mut Driver, client: &ArchiveClient, node: &Node) {
+    let (group, member) = (node.group().clone(), node.id().clone());
+    let process = node.id().endpoint();
+    let hold = Some((1, SHORT_TIMEOUT));
+    let mark = MarkRequest { groups: vec![group.clone()], hold, archive_age: Duration::ZERO };
+    // The member waits for this entry.
+    let id = |index| LogId::new(LogIndex(index), node.status().term);
+    let after = Anchor { id: id(1 << 40), checksum: None };
+    let entries = EntriesRequest { group, member, history: 1, after, last: id(1 << 41) };
+    drive! { driver,
+        ArchiveClient::mark(client, process, mark);
+        ArchiveClient::release(client, process, 1, vec![(node.group().clone(), id(1).term)]);
+        ArchiveClient::entries(client, entries, SHORT_TIMEOUT);
     }
 }
 
@@ -243,6 +261,8 @@ fn drive_optional_features(driver: &mut Driver, runtime: &Runtime, builder: Raft
         "Runtime::serve_status_with_tls",
         "Runtime::stored_groups",
         "Runtime::with_disk",
+        "Target::clear",
+        "Target::store_description",
         "UserClient::invoke",
     ];
     driver.0.extend(names.map(str::to_owned));
@@ -251,8 +271,17 @@ fn drive_optional_features(driver: &mut Driver, runtime: &Runtime, builder: Raft
     drive!(driver, Runtime::stored_groups(runtime, "missing"); Runtime::with_disk(runtime, |_| ()););
     #[cfg(feature = "wal")]
     {
+        use jraft_core::backup::Target;
+        use jraft_core::internal::TargetExt;
+
         let group = "g".parse().unwrap();
-        drive!(driver, Runtime::destroy_stored_group(runtime, "missing", &group););
+        let dir = tempfile::tempdir().unwrap();
+        let target = block_on(Target::create(runtime, dir.path())).unwrap();
+        drive! { driver,
+            Runtime::destroy_stored_group(runtime, "missing", &group);
+            Target::store_description(&target, target.describe_stopped());
+            Target::clear(&target);
+        }
     }
     #[cfg(feature = "http")]
     drive!(driver, Runtime::serve_status(runtime, "127.0.0.1:0"););
