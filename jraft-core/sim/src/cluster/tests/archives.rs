@@ -176,8 +176,8 @@ fn bases_can_be_restored_if_the_log_has_a_gap_at_each_mark() {
         .for_each(|seed| run_seed(seed, /* has_short_log */ true));
 }
 
-/// Makes the machines take their marks up to some 40 ms apart, in each order. The clients write only
-/// around each mark, which saves time.
+/// Makes the machines take their marks up to some 40 ms apart, in each order. The clients write
+/// only around each mark, which saves time.
 fn delay_marks(world: &mut World<Ledger>, record: &Mutex<Record>) -> Check {
     world.sleep_ms(200, 200)?;
     for prompt in 0..3 {
