@@ -97,7 +97,8 @@ def start_control_plane(processes):
     run("kubectl config use-context test")
     until("the API server is ready", lambda: run("kubectl get --raw /readyz", False) == "ok")
     processes.start("controllers", """kube-controller-manager --kubeconfig=kubeconfig --secure-port=0
-        --leader-elect=false --controllers=statefulset,job,serviceaccount,endpointslice""".split())
+        --leader-elect=false --controllers=statefulset,job,serviceaccount,endpointslice
+        --controllers=deployment,replicaset""".split())
     create("Node", "node")
     run("kubectl create namespace test")
     run("kubectl label namespace test pod-security.kubernetes.io/enforce=restricted")

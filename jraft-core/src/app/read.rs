@@ -18,7 +18,6 @@ use crate::worker::fsm::waiters::Awaited;
 /// The access of a handle to the state.
 pub(super) enum Reader<V> {
     Memory(State<V>),
-    #[cfg_attr(not(feature = "wal"), expect(dead_code, reason = "a store needs a directory"))]
     Database(Arc<Views<V>>),
 }
 

@@ -19,7 +19,6 @@ pub struct ApplyError {
 
 /// The causes of an error that a repair can remove.
 #[derive(Clone, Copy, PartialEq, Eq)]
-#[cfg_attr(not(feature = "wal"), expect(dead_code, reason = "a store needs a directory"))]
 enum Cause {
     /// The database is corrupt. The node need not stop.
     Corruption,
