@@ -41,9 +41,9 @@ pub use frame::{Accepts, Frame, RequestFrame, ResponseFrame};
 pub use status::ResponseStatus;
 
 pub(crate) use codec::{MIN_RESERVE_BYTES, reserve_for_read, split_frame};
+#[cfg(any(feature = "grpc", feature = "tls"))]
 pub(crate) use error::guess_protocol;
 #[cfg(feature = "grpc")]
 pub(crate) use error::is_http2_settings;
-#[cfg(any(feature = "grpc", feature = "tls"))]
 pub(crate) use error::is_tls_handshake;
 pub(crate) use fixed_header::{CODEC_HESSIAN, FixedHeader, FrameKind, MAX_PART_LEN};
