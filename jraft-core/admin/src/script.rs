@@ -61,55 +61,63 @@ pub(crate) fn read(input: impl Read) -> Result<String, ReadError> {
     Err(ReadError::Line(line, problem))
 }
 
-/// Returns the commands that run a script of any size in parts, while `group` serves requests.
-pub(crate) fn describe_split(
-    peers: &Configuration,
-    group: &GroupId,
-    path: Option<&Path>,
-    encoding: &'static Encoding,
-) -> String {
-    let peers = quote(&peers.to_string());
-    let split = read_as_utf8(&format!("split -C {MAX_SCRIPT_BYTES} - \"$parts\"/"), path, encoding);
-    let save = if path.is_none() { "save it as script.sql, and " } else { "" };
-    format!(
-        "Split it into several scripts, each of which is a transaction. If each statement is one \
-         line, and none is BEGIN, {save}run:\n\n  \
-         (set -e; parts=$(mktemp -d); {split}\n   \
-         for part in \"$parts\"/*; do jraft-admin {peers} -g {group} sql --write -f \"$part\"; done\n   \
-         rm -r \"$parts\")"
-    )
+/// A script that exceeds the limit, and the group that it was meant for.
+pub(crate) struct LargeScript<'a> {
+    pub(crate) peers: &'a Configuration,
+    pub(crate) group: &'a GroupId,
+    /// `None` for standard input.
+    pub(crate) path: Option<&'a Path>,
+    pub(crate) encoding: &'static Encoding,
 }
 
-/// Returns the commands that apply a script of any size to the database of `group`.
-pub(crate) fn describe_bulk_load(
-    peers: &Configuration,
-    group: &GroupId,
-    path: Option<&Path>,
-    encoding: &'static Encoding,
-) -> String {
-    let peers = quote(&peers.to_string());
-    let sqlite3 = "sqlite3 -bail -cmd 'PRAGMA foreign_keys=ON; PRAGMA synchronous=OFF' load.sqlite";
-    let load = read_as_utf8(sqlite3, path, encoding);
-    let save = if path.is_none() { "save it as script.sql, " } else { "" };
-    format!(
-        "\n\nOr apply it to a backup, as a whole. For that, {save}stop the \
-         application's writes, and run:\n\n  \
-         jraft-admin {peers} -g {group} backup before-load &&\n  \
-         created=$(jraft-admin backup-to-sqlite before-load load.sqlite) &&\n  \
-         {load} &&\n  \
-         jraft-admin sqlite-to-backup load.sqlite loaded --app-version \"${{created##* }}\"\n\n\
-         Then stop all members, and start each with an empty data directory and \
-         `recover_from(\"loaded\")`."
-    )
-}
+impl LargeScript<'_> {
+    /// Returns the commands that run it in parts, while the group serves requests.
+    pub(crate) fn describe_split(&self) -> String {
+        let admin = self.admin_command();
+        let split = self.as_input_of(&format!("split -C {MAX_SCRIPT_BYTES} - \"$parts\"/"));
+        let save = if self.path.is_none() { "save it as script.sql, and " } else { "" };
+        format!(
+            "Split it into several scripts, each of which is a transaction. If each statement is \
+             one line, and none is BEGIN, {save}run:\n\n  \
+             (set -e; parts=$(mktemp -d); {split}\n   \
+             for part in \"$parts\"/*; do {admin} sql --write -f \"$part\"; done\n   \
+             rm -r \"$parts\")"
+        )
+    }
 
-/// Returns a shell command that runs `command` with the script as its input.
-fn read_as_utf8(command: &str, path: Option<&Path>, encoding: &'static Encoding) -> String {
-    let file = path.map_or_else(|| "script.sql".to_owned(), |path| quote(&path.to_string_lossy()));
-    if encoding == UTF_8 {
-        format!("{command} < {file}")
-    } else {
-        format!("iconv -f UTF-16 -t UTF-8 < {file} | {command}")
+    /// Returns the commands that apply it to a backup of the group.
+    pub(crate) fn describe_bulk_load(&self) -> String {
+        let admin = self.admin_command();
+        let load = self.as_input_of(
+            "sqlite3 -bail -cmd 'PRAGMA foreign_keys=ON; PRAGMA synchronous=OFF' load.sqlite",
+        );
+        let save = if self.path.is_none() { "save it as script.sql, " } else { "" };
+        format!(
+            "Or apply it to a backup, as a whole. For that, {save}stop the application's writes, \
+             and run:\n\n  \
+             {admin} backup before-load &&\n  \
+             created=$(jraft-admin backup-to-sqlite before-load load.sqlite) &&\n  \
+             {load} &&\n  \
+             jraft-admin sqlite-to-backup load.sqlite loaded --app-version \"${{created##* }}\"\n\n\
+             Then stop all members, and start each with an empty data directory and \
+             `recover_from(\"loaded\")`."
+        )
+    }
+
+    fn admin_command(&self) -> String {
+        format!("jraft-admin {} -g {}", quote(&self.peers.to_string()), self.group)
+    }
+
+    /// Returns a shell command that runs `command` with the script as its input, in UTF-8.
+    fn as_input_of(&self, command: &str) -> String {
+        let file = self
+            .path
+            .map_or_else(|| "script.sql".to_owned(), |path| quote(&path.to_string_lossy()));
+        if self.encoding == UTF_8 {
+            format!("{command} < {file}")
+        } else {
+            format!("iconv -f UTF-16 -t UTF-8 < {file} | {command}")
+        }
     }
 }
 

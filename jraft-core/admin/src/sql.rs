@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::admin::Admin;
 use crate::output::{Failure, Output, align, align_used_columns, count_of};
 use crate::progress;
-use crate::script::{self, ReadError};
+use crate::script::{self, LargeScript, ReadError};
 use crate::typed::parse_duration;
 
 #[derive(clap::Args, Debug)]
@@ -109,11 +109,12 @@ impl Admin {
         let source = path.map_or_else(|| "the input".into(), Path::to_string_lossy);
         let failure = Failure::invalid(format!("cannot read {source}: {error}"));
         let ReadError::TooLarge(encoding) = error else { return failure };
-        let mut hint = script::describe_split(&self.peers, group, path, encoding);
+        let script = LargeScript { peers: &self.peers, group, path, encoding };
+        let mut ways = vec![script.describe_split()];
         if !self.selects_shards().await.unwrap_or(false) {
-            hint += &script::describe_bulk_load(&self.peers, group, path, encoding);
+            ways.push(script.describe_bulk_load());
         }
-        failure.hint(hint)
+        failure.hint(ways.join("\n\n"))
     }
 }
 
@@ -133,14 +134,21 @@ fn dry_run_output(result: &SqlResult) -> Output {
         [number, changes.to_string(), indirect, text]
     };
     let mut rows = vec![["NUMBER", "ROWS", "INDIRECT", "STATEMENT"].map(str::to_owned)];
-    let mut rest = [result.changes, indirect_total];
+    let mut unlisted = result.changes;
+    let mut unlisted_indirect = indirect_total;
     for SqlStatement { number, text, changes, indirect_changes, .. } in &result.statements {
         let text = escape_controls(&text.split_whitespace().collect::<Vec<_>>().join(" "));
         rows.push(row(number.to_string(), *changes, *indirect_changes, text));
-        rest = [rest[0].saturating_sub(*changes), rest[1].saturating_sub(*indirect_changes)];
+        unlisted = unlisted.saturating_sub(*changes);
+        unlisted_indirect = unlisted_indirect.saturating_sub(*indirect_changes);
     }
-    if rest != [0, 0] {
-        rows.push(row(String::new(), rest[0], rest[1], "(the later statements)".to_owned()));
+    if unlisted > 0 || unlisted_indirect > 0 {
+        rows.push(row(
+            String::new(),
+            unlisted,
+            unlisted_indirect,
+            "(the later statements)".to_owned(),
+        ));
     }
 
     let mut output = output(result, /* is_write */ false);

@@ -1,6 +1,8 @@
 //! Runs `jraft-admin sql` against a member that uses TLS.
 
-use jraft_core::{ApplyContext, ApplyError, RaftGroupService, StoredApp, block_on};
+use std::path::Path;
+
+use jraft_core::{ApplyContext, ApplyError, RaftGroupService, StoredApp, StoredHandle, block_on};
 use jraft_db::sqlite::{Sqlite, Transaction, rusqlite};
 use jraft_test_support::files::{UTF8_BOM, utf16_with_bom};
 use jraft_test_support::logs::Messages;
@@ -10,6 +12,20 @@ use jraft_tests::world::World;
 use serde_json::{Value, json};
 
 use crate::admin_command;
+
+/// Starts the group `notes` with one member, which has its data below `dir`. Returns its address
+/// too, once it has applied a command.
+pub(crate) fn start_notes(
+    world: &World,
+    dir: &Path,
+) -> (String, RaftGroupService<StoredHandle<Notes>>) {
+    let [me] = world.addresses();
+    let builder = RaftGroupService::builder("notes", &*me).initial_conf(&*me);
+    let builder = builder.data_dir(dir.join("data")).runtime(&world.runtime().build().unwrap());
+    let member = block_on(builder.start_stored(Notes)).unwrap();
+    block_on(member.handle().propose(())).unwrap();
+    (me, member)
+}
 
 pub(crate) struct Notes;
 
@@ -130,11 +146,7 @@ fn script_gives_the_same_result_however_it_was_saved() {
 fn dry_run_counts_the_rows_of_each_statement_and_changes_nothing() {
     let world = World::with_tcp();
     let dir = tempfile::tempdir().unwrap();
-    let [me] = world.addresses();
-    let builder = RaftGroupService::builder("notes", &*me).initial_conf(&*me).data_dir(dir.path());
-    let runtime = world.runtime().build().unwrap();
-    let member = block_on(builder.runtime(&runtime).start_stored(Notes)).unwrap();
-    block_on(member.handle().propose(())).unwrap();
+    let (me, member) = start_notes(&world, dir.path());
     let run = |arguments: &[&str]| {
         let output =
             process::run(admin_command().args([&me, "-g", "notes", "sql"]).args(arguments));
@@ -179,12 +191,7 @@ fn dry_run_counts_the_rows_of_each_statement_and_changes_nothing() {
 fn commands_in_the_error_of_a_large_script_run_it_in_parts() {
     let world = World::with_tcp();
     let dir = tempfile::tempdir().unwrap();
-    let [me] = world.addresses();
-    let builder = RaftGroupService::builder("notes", &*me).initial_conf(&*me);
-    let builder = builder.data_dir(dir.path().join("data"));
-    let member =
-        block_on(builder.runtime(&world.runtime().build().unwrap()).start_stored(Notes)).unwrap();
-    block_on(member.handle().propose(())).unwrap();
+    let (me, member) = start_notes(&world, dir.path());
     let sql = || {
         let mut command = admin_command();
         command.args([&me, "-g", "notes", "sql"]);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use jraft_core::{RaftGroupService, block_on};
+use jraft_core::block_on;
 use jraft_db::sqlite::rusqlite::Connection;
 use jraft_test_support::process::{self, Process};
 use jraft_tests::until;
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::apps::Kind;
 use super::site::{DAY, Site};
 use crate::admin_command;
-use crate::sql::Notes;
+use crate::sql::start_notes;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -49,12 +49,8 @@ fn json_of(dir: &Path, words: &[&str]) -> Value {
 fn rows_of_a_wrong_delete_come_back() {
     let world = World::with_tcp();
     let root = tempfile::tempdir().unwrap();
-    let (dir, [me]) = (root.path(), world.addresses());
-    let builder =
-        RaftGroupService::builder("notes", &*me).initial_conf(&*me).data_dir(dir.join("data"));
-    let member =
-        block_on(builder.runtime(&world.runtime().build().unwrap()).start_stored(Notes)).unwrap();
-    block_on(member.handle().propose(())).unwrap();
+    let dir = root.path();
+    let (me, member) = start_notes(&world, dir);
     let write =
         |sql: &str, part| expect(dir, &[&me, "-g", "notes", "sql", "--write", sql], 0, part);
 

@@ -163,7 +163,7 @@ impl Recorder {
         }
     }
 
-    /// Stores the marks that have their entries, after one more attempt to fetch those.
+    /// Fetches the entries of the waiting marks for a limited time, and stores those that it gets.
     pub(super) async fn finish(&mut self, session: &Session<'_>) -> Result<()> {
         let has_marks = || !session.progress.borrow().marks.is_empty();
         let fetch_all = async { while has_marks() && self.advance(session).await.is_ok() {} };
