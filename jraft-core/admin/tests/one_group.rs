@@ -676,7 +676,9 @@ fn paths_must_be_local() {
         "cluster readdress PATH a:1=b:1",
         "why --file PATH",
     ] {
-        for path in ["gs://bucket/monday", "-"] {
+        let takes_bucket = ["backup PATH", "restore PATH"].iter().any(|end| command.ends_with(end));
+        let bucket = (!takes_bucket).then_some("s3://bucket/monday");
+        for path in ["gs://bucket/monday", "-"].into_iter().chain(bucket) {
             let command = command.replace("PATH", path);
             let output = process::run(admin_command().current_dir(&dir).args(command.split(' ')));
             let error = String::from_utf8(output.stderr).unwrap();

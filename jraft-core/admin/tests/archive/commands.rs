@@ -134,6 +134,7 @@ fn check_refusals(dir: &Path, me: &str) {
     ] {
         expect(dir, words, 1, "archive extract");
     }
+    expect(dir, &["copy-backup", "data", "new"], 1, "is not a complete backup");
     assert!(!dir.join("new").exists());
     expect(dir, &["archive", "extract", "a", "new", "--before", "09:14"], 2, "`--until`");
     expect(dir, &["archive", "log", "a", "--around", "2h ago"], 1, "the archive begins at");

@@ -297,7 +297,11 @@ impl Site {
     /// Checks that the end of the newest history has exactly the state of the group.
     #[track_caller]
     pub(super) fn check_end(&self) -> Extracted {
-        let history = self.catalog().periods().last().map(|period| period.history);
+        let mut histories: Vec<_> =
+            self.catalog().periods().iter().map(|own| own.history).collect();
+        histories.dedup();
+        // With only one, the extraction must find it by itself.
+        let history = histories.pop().filter(|_| !histories.is_empty());
         let (extracted, dir) = self.extract(Goal::End, history).unwrap();
         assert_eq!(self.restore(&dir), self.numbers());
         extracted
